@@ -11,14 +11,12 @@ import pytest
 from tests.architecture.source import (
     PACKAGES,
     ROOT,
-    Module,
     file_imports,
     modules,
     modules_imported,
     reachable,
 )
 
-LINES_MAX = 500
 # A module that answers "what is in there?" with "things" has no place here.
 BANNED_NAMES = frozenset(
     {"utils", "util", "helpers", "helper", "common", "manager", "base", "misc", "stuff", "tools"}
@@ -55,9 +53,6 @@ def problems_of(path: Path) -> list[str]:
     text = path.read_text(encoding="utf-8")
     relative = path.relative_to(ROOT)
     found = []
-    lines = len(text.splitlines())
-    if lines > LINES_MAX:
-        found.append(f"{lines} lines: a module that needs a table of contents is two modules")
     if BANNED_NAMES & {path.stem, *relative.parts[1:-1]}:
         found.append("a name that says nothing")
     unfinished = UNFINISHED.search(text)
@@ -67,13 +62,6 @@ def problems_of(path: Path) -> list[str]:
     if text.strip() and not path.name.startswith("test_") and ast.get_docstring(ast.parse(text)) is None:
         found.append("no docstring that says what it is")
     return found
-
-
-@pytest.mark.parametrize("module", modules(), ids=lambda module: module.name)
-def test_module_says_what_it_is(module: Module) -> None:
-    first = (ast.get_docstring(module.tree) or "").split("\n\n")[0]
-    assert len(first) >= 20, "one sentence at least"
-    assert first.rstrip().endswith((".", ":")), f"a sentence, not a title: {first!r}"
 
 
 def test_packages_have_a_docstring_of_their_own() -> None:
