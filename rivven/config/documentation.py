@@ -73,7 +73,55 @@ def default_values() -> dict[str, Any]:
     }
 
 
-_FULL_DISK = """\
+_PAGE = """\
+# Configuration
+
+This page is made from the code by `python tools/write_docs.py`; a test checks that it is up to date.
+
+One YAML file, given with `rivven server --config FILE`. It is read once and strictly: an unknown key, a
+value of the wrong type and a contradiction are refused with the file, the key and the reason.
+`rivven config check FILE` does only that, and reads the files it names as a start would, unless
+`--keys-only` says that they are elsewhere; `rivven config show FILE` prints what would be in force;
+`rivven config defaults` prints a commented file with every key.
+
+**Environment.** `RIVVEN_` and the key path in capitals, levels separated by two underscores, overrides the
+file: `RIVVEN_LISTENERS__0__BIND=0.0.0.0:9093`. Below `broker` a single underscore stands for a dot:
+`RIVVEN_BROKER__NUM_PARTITIONS=3`. Lists of names are separated by commas. A variable with two underscores
+that names no key is refused; other `RIVVEN_` variables are left alone, because Kubernetes sets some for a
+service called rivven.
+
+**Secrets** never stand in the file. Keys that need one take a reference: `file:PATH` or `env:NAME`.
+
+## Keys of the file
+
+| key | default | meaning |
+|---|---|---|
+{keys}
+
+A listener without authentication (`plaintext`, `ssl`), passwords in the clear beyond this machine
+(`sasl_plaintext` on another address than loopback) and metrics on another address than loopback are refused
+unless the file says `insecure: true`; such a broker lets everybody do everything and says so at every
+start.
+
+## Broker settings
+
+Under `broker:`, by Kafka's names. A setting marked with a key of the file is set by that key and only
+reported under its Kafka name. Settings that give topics their default can be changed while the broker runs
+(IncrementalAlterConfigs on the broker); all others need a restart.
+
+| setting | type | default | accepts | set by | meaning |
+|---|---|---|---|---|---|
+{broker_settings}
+
+## Topic settings
+
+Per topic, by CreateTopics, IncrementalAlterConfigs or `rivven topic alter NAME --set SETTING=VALUE`.
+Everything listed is enforced; what is not listed is refused.
+
+| setting | type | default | accepts | default from | meaning |
+|---|---|---|---|---|---|
+{topic_settings}
+
 ## A full disk
 
 Below `log.dir.reserve.bytes` producers get KAFKA_STORAGE_ERROR; everything else goes on. When somebody else
@@ -94,79 +142,16 @@ because the disk is full.
 
 An audit log on a disk of its own has no reserve there: when that disk is full, changes are refused until it
 has room again. A data directory that was never used with a reserve needs a few MiB free for the first
-start."""
+start.
+"""
 
 
 def configuration_page() -> str:
-    """docs/configuration.md."""
-    return "\n".join(
-        [
-            "# Configuration",
-            "",
-            "This page is made from the code by `python tools/write_docs.py`; a test checks that "
-            "it is up to date.",
-            "",
-            "One YAML file, given with `rivven server --config FILE`. It is read once and "
-            "strictly: an unknown key, a value",
-            "of the wrong type and a contradiction are refused with the file, the key and the "
-            "reason. `rivven config check",
-            "FILE` does only that, and reads the files it names as a start would, unless "
-            "`--keys-only` says that they are",
-            "elsewhere; `rivven config show FILE` prints what would be in force; "
-            "`rivven config defaults` prints",
-            "a commented file with every key.",
-            "",
-            "**Environment.** `RIVVEN_` and the key path in capitals, levels separated by two "
-            "underscores, overrides the",
-            "file: `RIVVEN_LISTENERS__0__BIND=0.0.0.0:9093`. Below `broker` a single underscore "
-            "stands for a dot:",
-            "`RIVVEN_BROKER__NUM_PARTITIONS=3`. Lists of names are separated by commas. A "
-            "variable with two underscores that",
-            "names no key is refused; other `RIVVEN_` variables are left alone, because "
-            "Kubernetes sets some for a service",
-            "called rivven.",
-            "",
-            "**Secrets** never stand in the file. Keys that need one take a reference: "
-            "`file:PATH` or `env:NAME`.",
-            "",
-            "## Keys of the file",
-            "",
-            "| key | default | meaning |",
-            "|---|---|---|",
-            *_key_rows(),
-            "",
-            "A listener without authentication (`plaintext`, `ssl`), passwords in the clear "
-            "beyond this machine",
-            "(`sasl_plaintext` on another address than loopback) and metrics on another address "
-            "than loopback are refused",
-            "unless the file says `insecure: true`; such a broker lets everybody do everything "
-            "and says so at every start.",
-            "",
-            "## Broker settings",
-            "",
-            "Under `broker:`, by Kafka's names. A setting marked with a key of the file is set by"
-            " that key and only",
-            "reported under its Kafka name. Settings that give topics their default can be "
-            "changed while the broker runs",
-            "(IncrementalAlterConfigs on the broker); all others need a restart.",
-            "",
-            "| setting | type | default | accepts | set by | meaning |",
-            "|---|---|---|---|---|---|",
-            *(_setting_row(one, one.file_key or "") for one in BROKER_SETTINGS.values()),
-            "",
-            "## Topic settings",
-            "",
-            "Per topic, by CreateTopics, IncrementalAlterConfigs or `rivven topic alter NAME "
-            "--set SETTING=VALUE`. Everything",
-            "listed is enforced; what is not listed is refused.",
-            "",
-            "| setting | type | default | accepts | default from | meaning |",
-            "|---|---|---|---|---|---|",
-            *(_setting_row(one, ", ".join(synonyms_of(one.name))) for one in TOPIC_SETTINGS.values()),
-            "",
-            *_FULL_DISK.splitlines(),
-            "",
-        ]
+    """The text of docs/configuration.md."""
+    broker = [_setting_row(setting, setting.file_key or "") for setting in BROKER_SETTINGS.values()]
+    topic = [_setting_row(setting, ", ".join(synonyms_of(name))) for name, setting in TOPIC_SETTINGS.items()]
+    return _PAGE.format(
+        keys="\n".join(_key_rows()), broker_settings="\n".join(broker), topic_settings="\n".join(topic)
     )
 
 

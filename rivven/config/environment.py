@@ -12,12 +12,10 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from rivven.config.key_paths import fields_at, key_path, model_at
 from rivven.config.problems import ConfigError, Problem
-
-if TYPE_CHECKING:
-    from pydantic import BaseModel
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over
@@ -48,8 +46,6 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
 
 
 def _concerns_configuration(parts: list[str]) -> bool:
-    from rivven.config.load import fields_at
-
     return len(parts) > 1 or parts[0] in fields_at(())
 
 
@@ -75,7 +71,7 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
             place[part] = _value(kind, text)
         else:
             place = _child(place, part, [] if kind.startswith("list") else {})
-    return _path(location)
+    return key_path(location)
 
 
 def _entry(entries: list[Any], part: str) -> Any:
@@ -103,10 +99,8 @@ def _child(place: Any, part: str, empty: Any) -> Any:
 
 def _kind_of(location: list[int | str], part: str) -> str:
     """The written type of a key; raises ValueError with the nearest known key for an unknown one."""
-    from rivven.config.load import fields_at, model_at
-
-    model: type[BaseModel] | None = model_at(tuple(location))
-    known = fields_at(tuple(location))
+    model = model_at(location)
+    known = fields_at(location)
     if model is None or part not in known:
         near = difflib.get_close_matches(part, known, n=1)
         hint = (
@@ -116,7 +110,7 @@ def _kind_of(location: list[int | str], part: str) -> str:
             if known
             else ""
         )
-        raise ValueError(f"no such key: {_path([*location, part])}{hint}")
+        raise ValueError(f"no such key: {key_path([*location, part])}{hint}")
     annotation = model.model_fields[part].annotation
     return (
         annotation.__name__
@@ -130,10 +124,3 @@ def _value(kind: str, text: str) -> object:
     if kind == "list[str]":
         return [part.strip() for part in text.split(",")] if text.strip() else []
     return text.strip() if kind in ("bool", "int", "float") else text
-
-
-def _path(location: list[int | str]) -> str:
-    path = ""
-    for part in location:
-        path += f"[{part}]" if isinstance(part, int) else f".{part}" if path else part
-    return path

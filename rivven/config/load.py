@@ -10,12 +10,13 @@ from __future__ import annotations
 import difflib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
-from pydantic import BaseModel, ValidationError
+from pydantic import ValidationError
 
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
+from rivven.config.key_paths import fields_at, key_path
 from rivven.config.models import Config
 from rivven.config.problems import ConfigError, Problem
 
@@ -127,7 +128,7 @@ def _development(
 
 def _problem(detail: ErrorDetails, source: str, origins: Mapping[str, str]) -> Problem:
     location = detail["loc"]
-    key = _key_path(location)
+    key = key_path(location)
     reason = _reason(detail, key)
     if not key and ": " in reason:  # cross checks name their key themselves
         key, reason = reason.split(": ", 1)
@@ -140,13 +141,6 @@ def _place(key: str, source: str, origins: Mapping[str, str]) -> str:
         (name for path, name in origins.items() if key == path or key.startswith(path + ".")), None
     )
     return f"environment variable {variable}" if variable else source
-
-
-def _key_path(location: tuple[int | str, ...]) -> str:
-    path = ""
-    for part in location:
-        path += f"[{part}]" if isinstance(part, int) else f".{part}" if path else part
-    return path
 
 
 def _reason(detail: ErrorDetails, key: str) -> str:
@@ -174,37 +168,6 @@ def _unknown_key(location: tuple[int | str, ...], key: str) -> str:
     if str(location[-1]) in BROKER_SETTINGS:
         return "unknown key; Kafka's settings stand under broker:"
     return f"unknown key; known here: {', '.join(sorted(known))}"
-
-
-def fields_at(location: tuple[int | str, ...]) -> list[str]:
-    """The keys known below a key path (list indexes are skipped)."""
-    model = model_at(location)
-    return [info.alias or name for name, info in model.model_fields.items() if name != "dev"] if model else []
-
-
-def model_at(location: tuple[int | str, ...]) -> type[BaseModel] | None:
-    """The model that describes the mapping at a key path; None where there is none."""
-    model: type[BaseModel] = Config
-    for part in location:
-        if isinstance(part, int):
-            continue
-        info = model.model_fields.get(part)
-        inner = _model_in(info.annotation) if info else None
-        if inner is None:
-            return None
-        model = inner
-    return model
-
-
-def _model_in(annotation: object) -> type[BaseModel] | None:
-    """The model inside ``Model``, ``Model | None`` or ``list[Model]``."""
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
-        return annotation
-    for argument in cast("tuple[object, ...]", getattr(annotation, "__args__", ())):
-        model = _model_in(argument)
-        if model is not None:
-            return model
-    return None
 
 
 __all__ = ["ENVIRONMENT_PREFIX", "ConfigError", "Problem", "load", "parse_yaml", "read_yaml", "validate"]

@@ -1,0 +1,49 @@
+"""Key paths of the configuration, such as ``listeners[0].bind``, and the models that describe them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import get_args
+
+from pydantic import BaseModel
+
+from rivven.config.models import Config
+
+
+def key_path(location: Sequence[int | str]) -> str:
+    """The path as messages write it."""
+    path = ""
+    for part in location:
+        path += f"[{part}]" if isinstance(part, int) else f".{part}" if path else part
+    return path
+
+
+def fields_at(location: Sequence[int | str]) -> list[str]:
+    """The keys known below a key path (list indexes are skipped)."""
+    model = model_at(location)
+    return [info.alias or name for name, info in model.model_fields.items() if name != "dev"] if model else []
+
+
+def model_at(location: Sequence[int | str]) -> type[BaseModel] | None:
+    """The model that describes the mapping at a key path; None where there is none."""
+    model: type[BaseModel] = Config
+    for part in location:
+        if isinstance(part, int):
+            continue
+        info = model.model_fields.get(part)
+        inner = _model_in(info.annotation) if info else None
+        if inner is None:
+            return None
+        model = inner
+    return model
+
+
+def _model_in(annotation: object) -> type[BaseModel] | None:
+    """The model inside ``Model``, ``Model | None`` or ``list[Model]``."""
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        return annotation
+    for argument in get_args(annotation):
+        model = _model_in(argument)
+        if model is not None:
+            return model
+    return None
