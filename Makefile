@@ -16,7 +16,7 @@ PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test lint check bench nightly pythons lock format clean
+.PHONY: help run test lint check bench nightly pythons dist lock format clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
@@ -53,6 +53,10 @@ nightly:  ## 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certifica
 
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has
 	@$(PYTHON) tools/pythons.py
+
+dist:  ## build wheels, sdists and SBOMs into ./dist reproducibly, and install each in an empty environment
+	@$(PYTHON) tools/environment.py run $(VENV)
+	@$(BIN)/python tools/dist.py dist
 
 lock:  ## resolve the dependency locks anew (needs uv; the only target that does)
 	@command -v uv >/dev/null || { echo "rivven: make lock needs uv (pip install uv)" >&2; exit 2; }
