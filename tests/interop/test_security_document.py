@@ -83,7 +83,7 @@ class Block:
 
 def blocks() -> list[Block]:
     found = []
-    for section in re.split(r"^### Clients: ", DOCUMENT.read_text(), flags=re.MULTILINE)[1:]:
+    for section in re.split(r"^### ", DOCUMENT.read_text(), flags=re.MULTILINE)[1:]:
         title, _, rest = section.partition("\n")
         rest = re.split(r"^##", rest, flags=re.MULTILINE)[0]
         for text in re.findall(r"^```\w+\n(.*?)^```$", rest, re.MULTILINE | re.DOTALL):
@@ -193,7 +193,7 @@ def test_every_way_in_has_a_block_for_every_client_that_can() -> None:
         "token as bearer": "API tokens as bearer tokens",
         "token by SCRAM": "API tokens as Kafka delegation tokens",
         "OAUTHBEARER": "OAUTHBEARER",
-        "certificate": "certificates",
+        "certificate": "Certificates",
     }
     assert header[1:] == list(sections)
     for who, *cells in rows[:-1]:
