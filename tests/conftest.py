@@ -5,6 +5,7 @@ A client that is not installed skips its tests with the reason; `RIVVEN_REQUIRE_
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 from pathlib import Path
@@ -37,6 +38,18 @@ _DOWNLOADED = {"java", "kafka_scripts", "node"}
 """Fixtures whose first use on a machine downloads and compiles, within the test that comes first."""
 
 DOWNLOAD_SECONDS_MAX = 480
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Any:
+    """Collected tests stay to the end, so the garbage collector need not search them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

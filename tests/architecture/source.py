@@ -65,17 +65,6 @@ def file_imports(path: Path) -> frozenset[str]:
     return _imports(ast.parse(path.read_text(encoding="utf-8")))
 
 
-def reachable(names: frozenset[str]) -> set[str]:
-    """Our own modules that importing these names reaches, step by step."""
-    waiting, seen = list(_own(names)), set[str]()
-    while waiting:
-        name = waiting.pop()
-        if name not in seen:
-            seen.add(name)
-            waiting.extend(modules_imported(by_name()[name]))
-    return seen
-
-
 def _own(names: frozenset[str]) -> set[str]:
     return {name for name in names if name in by_name()}
 

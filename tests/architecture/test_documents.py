@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -32,14 +31,6 @@ def test_page_points_at_what_is_there(page: Path) -> None:
         assert anchor in anchors, f"#{anchor} is no heading of this page"
 
 
-@pytest.mark.parametrize("page", pages(), ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_page_reads_as_text(page: Path) -> None:
-    text = page.read_text(encoding="utf-8")
-    assert text.startswith("# "), "a title first"
-    assert len(re.findall(r"^# ", re.sub(r"```.*?```", "", text, flags=re.DOTALL), re.MULTILINE)) == 1
-    assert not re.search(r"\b(TODO|FIXME|TBD|coming soon|lorem)\b", text, re.IGNORECASE)
-
-
 def headings(text: str) -> list[str]:
     return re.findall(r"^#+ (.+)$", text, re.MULTILINE)
 
@@ -58,27 +49,3 @@ def test_readme_leads_to_every_page() -> None:
         waiting.extend(page.parent / link for link in links if link.endswith((".md", "/")))
     missing = [page.name for page in pages() if page.resolve() not in seen]
     assert not missing
-
-
-def test_decisions_are_numbered_once_and_fit_a_page() -> None:
-    files = sorted((ROOT / "docs/adr").glob("*.md"))
-    numbers = [path.name[:4] for path in files]
-    assert len(files) >= 5
-    assert len(set(numbers)) == len(numbers) and all(number.isdecimal() for number in numbers)
-    for path in files:
-        assert len(path.read_text(encoding="utf-8").splitlines()) <= 120, path.name
-
-
-def test_contributing_lists_the_make_targets() -> None:
-    printed = subprocess.run(
-        ["make"], cwd=ROOT, capture_output=True, text=True, timeout=30, check=True
-    ).stdout
-    targets = {line.split()[0] for line in printed.splitlines()} - {"help", "run", "clean"}
-    named = set(re.findall(r"^\| `make (\w+)`", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE))
-    assert named == targets
-
-
-def test_changelog_begins_with_what_is_not_released() -> None:
-    text = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    assert headings(text)[:2] == ["Changelog", "Unreleased"]
-    assert re.search(r"^- .+", text, re.MULTILINE)

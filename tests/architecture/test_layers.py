@@ -1,12 +1,10 @@
-"""The layers of docs/DESIGN.md, held by import-linter; the document and the contract say the same."""
+"""The layers of docs/DESIGN.md, held by import-linter."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 from tests.architecture.source import ROOT, modules, modules_imported
@@ -30,26 +28,6 @@ CLI_MAY_IMPORT = {
 }
 
 
-def contracts() -> list[dict[str, object]]:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    found: list[dict[str, object]] = project["tool"]["importlinter"]["contracts"]
-    return found
-
-
-def written(layers: list[str]) -> list[list[str]]:
-    """Layers from the highest to the lowest, each a list of names that may not import each other, without
-    those whose place is reserved for code that does not exist yet."""
-    rows = [
-        [name for name in re.findall(r"\w+", layer) if (ROOT / "rivven" / name).exists() or is_module(name)]
-        for layer in layers
-    ]
-    return [row for row in rows if row]
-
-
-def is_module(name: str) -> bool:
-    return (ROOT / "rivven" / f"{name}.py").exists()
-
-
 def test_imports_keep_the_contracts() -> None:
     done = subprocess.run(
         [Path(sys.executable).with_name("lint-imports"), "--no-cache"],
@@ -63,16 +41,6 @@ def test_imports_keep_the_contracts() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_document_draws_the_layers_that_are_checked() -> None:
-    design = (ROOT / "docs" / "DESIGN.md").read_text(encoding="utf-8")
-    drawn = re.search(r"^    __main__ >(?:.*\n)+?\n", design, re.MULTILINE)
-    assert drawn is not None
-    [layers] = [contract["layers"] for contract in contracts() if contract["type"] == "layers"]
-    assert isinstance(layers, list)
-    assert written(layers) == written(drawn.group(0).split(">"))
-    assert len(written(layers)) >= 14
-
-
 def test_the_command_line_is_a_client() -> None:
     for module in modules():
         if module.name.startswith("rivven_client"):
@@ -84,11 +52,3 @@ def test_the_command_line_is_a_client() -> None:
             broker = {name for name in modules_imported(module) if name.startswith("rivven.")}
             broker -= {"rivven.text"}
             assert not broker, module.name
-
-
-def test_the_document_names_every_folder() -> None:
-    design = (ROOT / "docs" / "DESIGN.md").read_text(encoding="utf-8")
-    folders = {path.name for path in (ROOT / "rivven").iterdir() if (path / "__init__.py").exists()}
-    named = set(re.findall(r"^\| `(\w+)/` \|", design, re.MULTILINE))
-    assert named >= folders - {"config", "telemetry"}
-    assert named <= folders

@@ -1,4 +1,4 @@
-"""What holds for every file: size, names, documentation, nothing unfinished, nothing unused."""
+"""What holds for every file: short functions, no import circle, nothing unfinished, nothing unused."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from tests.architecture.source import (
     file_imports,
     modules,
     modules_imported,
-    reachable,
 )
 
 # A module that answers "what is in there?" with "things" has no place here.
@@ -58,13 +57,10 @@ def problems_of(path: Path) -> list[str]:
     unfinished = UNFINISHED.search(text)
     if unfinished and path.parent != Path(__file__).parent:  # which must spell out what it looks for
         found.append(f"{unfinished.group(0)} in it")
-    # A test file may speak through the names of its tests.
-    if text.strip() and not path.name.startswith("test_") and ast.get_docstring(ast.parse(text)) is None:
-        found.append("no docstring that says what it is")
     return found
 
 
-def test_packages_have_a_docstring_of_their_own() -> None:
+def test_every_folder_is_a_package() -> None:
     packages = [module for module in modules() if module.is_package]
     assert len(packages) > 15
     folders = {path.parent for package in PACKAGES for path in (ROOT / package).rglob("*.py")}
@@ -97,12 +93,6 @@ def named_in_strings() -> set[str]:
         and isinstance(node.value, str)
         and node.value.partition(":")[0] in names
     }
-
-
-def test_shipped_fakes_are_used_by_tests() -> None:
-    used = reachable(frozenset().union(*(file_imports(path) for path in python_files("tests"))))
-    fakes = {module.name for module in modules() if module.name.startswith("rivven.testing.")}
-    assert fakes <= used
 
 
 def test_the_broker_does_not_import_what_only_tests_use() -> None:

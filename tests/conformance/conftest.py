@@ -1,4 +1,8 @@
-"""One shipped broker per test module: a TLS listener, a plain one on loopback, both with SCRAM."""
+"""The shipped broker of a test module: a TLS listener, a plain one on loopback, both with SCRAM.
+
+Modules that say `SHARES_BROKER = True` use one broker together. They must make up fresh names and change
+nothing that holds for the whole broker. Every other module gets a broker of its own.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,26 @@ def extra(request: pytest.FixtureRequest) -> dict[str, object]:
     return dict(getattr(request.module, "EXTRA", {}))
 
 
+@pytest.fixture(scope="session")
+def shared_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
+    yield from _running(tmp_path_factory, {}, {})
+
+
 @pytest.fixture(scope="module")
 def broker(
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    settings: dict[str, object],
+    extra: dict[str, object],
+) -> Iterator[ShippedBroker]:
+    if getattr(request.module, "SHARES_BROKER", False):
+        assert not settings and not extra, "the shared broker has the default configuration"
+        yield request.getfixturevalue("shared_broker")
+    else:
+        yield from _running(tmp_path_factory, settings, extra)
+
+
+def _running(
     tmp_path_factory: pytest.TempPathFactory, settings: dict[str, object], extra: dict[str, object]
 ) -> Iterator[ShippedBroker]:
     """It must survive every test, log no traceback and end cleanly."""

@@ -16,6 +16,8 @@ from rivven.records.compression import CODECS
 from tests.conformance.client import Client, batch, fetch_request, fresh, now_ms, read_all
 from tests.shipped.connection import Connection
 
+SHARES_BROKER = True
+
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
 
 

@@ -9,6 +9,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
 
+SHARES_BROKER = True
+
 SET, DELETE = 0, 1
 TOPIC, BROKER = 2, 4
 

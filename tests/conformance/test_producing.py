@@ -13,6 +13,8 @@ from rivven.records.batch import build_batch, iterate_batches, parse_header, sea
 from rivven.records.compression import CODECS, NONE, ZSTD, compress
 from tests.conformance.client import Client, batch, fresh, now_ms, produce_request, read_all, records
 
+SHARES_BROKER = True
+
 HOUR_MS = 3_600_000
 
 

@@ -14,6 +14,8 @@ from rivven.records.compression import CODECS
 from tests.conformance.client import Client, batch, now_ms
 from tests.shipped.connection import Connection
 
+SHARES_BROKER = True
+
 ILLEGAL = ["", ".", "..", "with space", "größe", "a" * 250]
 MINUTE_MS = 60_000
 

@@ -13,6 +13,7 @@ from tests.conformance.encrypted import encryption
 from tests.conformance.test_fetching import *  # noqa: F403 - the same tests against another broker
 from tests.shipped.broker import ShippedBroker
 
+SHARES_BROKER = False
 EXTRA = {"storage": encryption(hot_tail_bytes=0)}
 FRAME_BYTES = 48
 HEADER_BYTES = 128

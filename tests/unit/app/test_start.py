@@ -57,13 +57,12 @@ def test_descriptors_are_raised_to_the_hard_limit() -> None:
 
 
 def test_settling_freezes_what_exists() -> None:
-    before = sys.getswitchinterval()
+    before, frozen = sys.getswitchinterval(), gc.get_freeze_count()
     try:
         settle()
-        assert gc.get_freeze_count() > 0
+        assert gc.get_freeze_count() > frozen
         assert sys.getswitchinterval() == pytest.approx(SWITCH_INTERVAL_S)
     finally:
-        gc.unfreeze()
         sys.setswitchinterval(before)
 
 
