@@ -47,8 +47,8 @@ def test_a_closed_terminal_stops_it_cleanly_unless_it_is_to_outlive_it(
     ours, its = pty.openpty()
     fcntl.ioctl(its, termios.TIOCSWINSZ, b"\0" * 8)
     steps = ["fcntl.ioctl(0, termios.TIOCSCTTY, 0)"]
-    if outlives:
-        steps.append("signal.signal(signal.SIGHUP, signal.SIG_IGN)")  # as nohup does
+    # `nohup` ignores the signal. The suite itself may run under it, so the default is set explicitly too.
+    steps.append(f"signal.signal(signal.SIGHUP, signal.{'SIG_IGN' if outlives else 'SIG_DFL'})")
     ready = tmp_path / "ready.json"
     command = [program(tmp_path, *steps), "server", "--dev", "--port", "0", "--ready-file", ready]
     process = subprocess.Popen(
