@@ -1,8 +1,7 @@
 """The configuration file as strict values: what may stand in it, its defaults, and what contradicts what.
 
 Values only: no file, environment or socket is touched here. A key exists only if the broker enforces it;
-unknown keys are refused by `load`. Key names are those of the Rivven security document where it has one.
-Units are in the names.
+unknown keys are refused by `load`. Units are in the names.
 """
 
 from __future__ import annotations
