@@ -26,9 +26,9 @@ from benches.report import Report
 from rivven.app.process import bound_allocator
 from rivven.clock import SystemClock
 from rivven.config.topic_settings import TopicConfig
+from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
 from rivven.log.files import OsFiles
-from rivven.log.host import LogLimits
 from rivven.log.partition_log import PartitionLog
 from rivven.log.sealing import ALGORITHMS
 from rivven.log.threads import LoopThreads
@@ -198,10 +198,10 @@ async def _write(path: Path, keys: StaticSegmentKeys, config: TopicConfig) -> No
     directory = _opened(path, keys)
     log = await directory.open_partition(TOPIC, 0, replace(config, flush_messages=2**62))
     for batch in _batches(COLD_BYTES):
-        log.append(memoryview(batch), parse_header(batch), 0)
+        log.writer.append(memoryview(batch), parse_header(batch), 0)
         if log.log_end_offset % FLUSH_RECORDS == 0:
-            await log.flush()
-    await log.flush()
+            await log.writer.flush()
+    await log.writer.flush()
     await directory.close()
 
 
@@ -235,7 +235,7 @@ def _batches(total: int) -> Iterator[bytearray]:
 async def _read_all(log: PartitionLog) -> int:
     offset, end, got = 0, log.log_end_offset, 0
     while offset < end:
-        result = await log.read_cold(offset, READ_BYTES, end, at_least_one=True)
+        result = await log.reader.read_cold(offset, READ_BYTES, end, at_least_one=True)
         got += result.size
         offset = result.next_offset
     return got

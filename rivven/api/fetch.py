@@ -94,7 +94,7 @@ class _Wanted:
     def look(self, cap: int) -> int:
         """How many bytes more there are than at the last look."""
         partition, before = self.partition, self.available
-        self.available = partition.log.bytes_available(self.offset, partition.high_watermark, cap)
+        self.available = partition.log.reader.bytes_available(self.offset, partition.high_watermark, cap)
         return self.available - before
 
 
@@ -283,7 +283,7 @@ class FetchHandler:
         available = 0
         for want in wanted:
             partition = want.partition
-            available += partition.log.bytes_available(
+            available += partition.log.reader.bytes_available(
                 want.offset, partition.high_watermark, min(want.max_bytes, limit)
             )
             if turn.over():
@@ -314,9 +314,9 @@ class FetchHandler:
                 chunk = min(budget - size, TURN_BYTES)
                 if chunk <= 0 and not first:
                     break
-                result = partition.log.read(offset, max(chunk, 0), upper_bound, at_least_one=first)
+                result = partition.log.reader.read(offset, max(chunk, 0), upper_bound, at_least_one=first)
                 if result is None:
-                    result = await partition.log.read_cold(
+                    result = await partition.log.reader.read_cold(
                         offset, max(chunk, 0), upper_bound, at_least_one=first
                     )
                 if result.size == 0:

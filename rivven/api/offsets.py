@@ -134,9 +134,9 @@ class OffsetHandlers:
             return  # nothing is tiered: -1, as Kafka answers without remote storage
         else:
             found = await (
-                log.max_timestamp(bound)
+                log.reader.max_timestamp(bound)
                 if timestamp == MAX_TIMESTAMP
-                else log.offset_for_timestamp(timestamp, bound)
+                else log.reader.offset_for_timestamp(timestamp, bound)
             )
             if found is not None:
                 entry.offset, entry.timestamp, entry.leader_epoch = found

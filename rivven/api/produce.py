@@ -16,8 +16,8 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.rules import Split, keep_list, list_items
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, UnknownTopicOrPartition
-from rivven.log.partition_log import Appended
 from rivven.log.workers import WorkerPool
+from rivven.log.writer import Appended
 from rivven.protocol import messages as m
 from rivven.records.batch import BatchHeader, parse_header, patch_max_timestamp
 from rivven.records.limits import NO_LIMITS, RecordLimits
@@ -31,7 +31,7 @@ from rivven.records.validation import (
     target_codec,
     validate_produce,
 )
-from rivven.replication.partition import Partition
+from rivven.replication.partition import AppendSlot, Partition
 from rivven.replication.replicas import Replicas
 from rivven.tasks import Tasks
 from rivven.types import Operation, ResourceType
@@ -155,10 +155,10 @@ class ProduceHandler:
         pending.outstanding += 1
         pending.entries[id(entry)] = entry
         if largest is None:
-            turn = partition.take_turn()
+            slot = partition.reserve_slot()
             opened = partial(self._open, records, rules, codec, config.max_message_bytes)
             self._tasks.spawn(
-                self._open_then_append(context, pending, partition, turn, opened, acks, entry),
+                self._open_then_append(context, pending, partition, slot, opened, acks, entry),
                 f"open batch for {topic}-{data.index}",
             )
             return
@@ -166,8 +166,10 @@ class ProduceHandler:
             patch_max_timestamp(records, largest)
             header = header._replace(max_timestamp=largest)
 
-        if partition.has_turns:
-            partition.in_turn(lambda: self._append(pending, partition, records, header, context, acks, entry))
+        if partition.has_slots:
+            partition.in_order(
+                lambda: self._append(pending, partition, records, header, context, acks, entry)
+            )
         else:
             self._append(pending, partition, records, header, context, acks, entry)
 
@@ -176,23 +178,23 @@ class ProduceHandler:
         context: RequestContext,
         pending: _Pending,
         partition: Partition,
-        turn: Any,
+        slot: AppendSlot,
         opened: Callable[[], Awaitable[memoryview]],
         acks: int,
         entry: Any,
     ) -> None:
-        """Append what is opened in the turn it holds (a batch that is refused lets the next go on)."""
+        """Append what is opened in the slot it holds (a batch that is refused lets the next go on)."""
         try:
             view = await opened()
             new_header = parse_header(view)
         except RivvenError as error:
             failure = error
-            turn.run(lambda: self._refuse(context, pending, entry, acks, failure))
+            slot.run(lambda: self._refuse(context, pending, entry, acks, failure))
         except BaseException:
-            turn.run(lambda: self._refuse(context, pending, entry, acks, InvalidRequest("not appended")))
+            slot.run(lambda: self._refuse(context, pending, entry, acks, InvalidRequest("not appended")))
             raise
         else:
-            turn.run(lambda: self._append(pending, partition, view, new_header, context, acks, entry))
+            slot.run(lambda: self._append(pending, partition, view, new_header, context, acks, entry))
 
     async def _open(
         self, records: memoryview, rules: RecordRules, codec: int | None, max_bytes: int

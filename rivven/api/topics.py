@@ -14,6 +14,7 @@ from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.rules import Filter, Split, keep_list, list_items
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.log.retention import delete_records_before
 from rivven.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.metadata.config_entries import ConfigEntry
 from rivven.metadata.image import Topic, TopicsView
@@ -325,7 +326,7 @@ class TopicHandlers:
             raise RivvenError("the offset is not in the log", ErrorCode.OFFSET_OUT_OF_RANGE)
         if offset <= partition.log_start_offset:
             return partition.log_start_offset
-        return await partition.log.delete_records_before(offset)
+        return await delete_records_before(partition.log, offset)
 
 
 async def _by_name(turn: Turn, items: list[Any]) -> tuple[list[Any], list[str]]:

@@ -10,7 +10,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class LogEventsToMetrics:
-    """`log.host.LogEvents` over the metrics."""
+    """`log.context.LogEvents` over the metrics."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._metrics = metrics

@@ -18,11 +18,12 @@ from rivven.config.models import Config
 from rivven.errors import RivvenError
 from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
+from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
 from rivven.log.files import OsFiles
-from rivven.log.host import LogLimits
 from rivven.log.identity import DirectoryRefused
 from rivven.log.reserve import DiskReserve, ReservedFiles
+from rivven.log.retention import delete_expired
 from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
 from rivven.machine.journal_sealing import is_sealed
@@ -188,7 +189,7 @@ class Storage:
                 if not partition.online:
                     continue
                 try:
-                    await partition.log.delete_expired(self._clock.now_ms())
+                    await delete_expired(partition.log, self._clock.now_ms())
                 except RivvenError as error:
                     _log.error("retention of %s failed: %s", partition, error)
                 if count % TIDY_LOGS_PER_TURN == TIDY_LOGS_PER_TURN - 1:

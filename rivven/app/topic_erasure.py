@@ -13,7 +13,8 @@ from collections.abc import Collection
 from uuid import UUID
 
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
-from rivven.log.segment_info import SegmentInfo
+from rivven.log.retention import delete_records_before
+from rivven.log.store import SegmentInfo
 from rivven.metadata.commands import DeleteTopic
 from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
@@ -83,7 +84,7 @@ class TopicErasure:
                 [one for one in partition.log.segments_view() if one.stored_bytes] if partition.online else []
             )
             if held and not _opens(held[-1], known):
-                partition.log.roll(now_ms)
+                partition.log.writer.roll(now_ms)
                 begun += 1
             if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1:
                 await asyncio.sleep(0)
@@ -97,7 +98,7 @@ class TopicErasure:
             held = partition.log.segments_view() if partition.online else []
             lost = [one.end_offset for one in held if one.stored_bytes and not _opens(one, known)]
             if lost and max(lost) > partition.log_start_offset:
-                await partition.log.delete_records_before(max(lost))
+                await delete_records_before(partition.log, max(lost))
                 shortened += 1
         return shortened
 

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from rivven.audit.chain import Head, Line
 from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.free_space import NO_SPACE
+from rivven.log.files import NO_SPACE
 from rivven.log.threads import Threads
 
 _log = logging.getLogger("rivven.audit")

@@ -21,7 +21,7 @@ from rivven.log.compactor import Workers
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import UNREAD, Segment, base_offset_of
 from rivven.log.segment_kind import learn
-from rivven.log.waiting import on_worker
+from rivven.log.threads import on_worker
 
 PART_BYTES = 8 << 20
 """Checked by one job: a few milliseconds of a worker that compaction waits for as well."""
@@ -85,7 +85,7 @@ class LogChecker:
         loaded = log.loaded
         if loaded is None:
             # Nobody used it since the start, and this must not load it: ten thousand would fill the memory.
-            segments = await on_worker(log.host.threads, log.host.readers, partial(_segments_of, log))
+            segments = await on_worker(log.context.threads, log.context.readers, partial(_segments_of, log))
             for segment in segments:
                 if log.loaded is None and await self._damage(log, segment, closed=True):
                     log.usable()
@@ -104,10 +104,10 @@ class LogChecker:
 
     async def _damage(self, log: PartitionLog, segment: Segment, *, closed: bool) -> str:
         """What is wrong in a segment, with file and position; "" for nothing, and once it is gone."""
-        host = log.host
+        context = log.context
         end = segment.written_position
         if end and segment.sealed is UNREAD:
-            await on_worker(host.threads, host.readers, lambda: learn(host.cache, segment))
+            await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
         size = max(PART_BYTES_MIN, min(PART_BYTES, self._rate))
         position = segment.start if end else 0
         while position < end:
@@ -140,7 +140,7 @@ class LogChecker:
 
 def _segments_of(log: PartitionLog) -> list[Segment]:
     """What is in the directory of a log that a clean shutdown left. On a thread. Raises OSError."""
-    files, directory = log.host.files, log.path
+    files, directory = log.context.files, log.path
     notes = partition_notes.load(files, directory) or partition_notes.PartitionNotes()
     segments = []
     for name in files.list(directory):

@@ -1,21 +1,39 @@
-"""The directory's checkpoint: one fixed-size entry per partition, kept in memory as the bytes of the file.
+"""The two files in which a log directory records how far each partition has come. Both are big endian.
 
-So writing it is one copy of a buffer, however many partitions there are, and starting after a clean shutdown
-reads one file. Entry, big endian, 64 bytes::
+`log-checkpoint` is replaced as a whole, at most every CHECKPOINT_SECONDS unless somebody waits for it. It
+only limits how much a start must read, so a full disk leaves the old file and takes nothing offline. Log end,
+size and timestamp are believed only after a clean shutdown. Each partition has 64 bytes::
 
     topic id 16 | partition i32 | leader epoch i32 | log start i64 | recovery point i64 | log end i64 |
     size in bytes i64 | oldest segment's largest timestamp i64
 
-`log end`, size and timestamp are only believed when the file says that the shutdown was clean.
+`durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
+acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
+truncation syncs the lower end before it cuts::
+
+    "RVDE" | version u16 | zeros to 64, then per partition:
+    topic id 16 | partition i32 | durable end i64 | bytes kept aside i64 | zeros 24 | CRC-32C of these u32
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from struct import Struct
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
-from rivven.log.framed_file import FramedFileDamaged, encode
+from crc32c import crc32c
+
+from rivven.errors import StorageFailed
+from rivven.log.committer import NOTHING, Committer, SyncPlan
+from rivven.log.files import NO_SPACE, File, Files
+from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
+from rivven.log.threads import Cancellable, Job, Threads, Worker
+
+_log = logging.getLogger("rivven.log")
 
 CHECKPOINT_NAME = "log-checkpoint"
 CHECKPOINT_MAGIC = b"RVCP"
@@ -99,3 +117,339 @@ def load_table(path: str, payload: bytes) -> CheckpointTable:
             raise FramedFileDamaged(path, f"two entries for {key[0]}-{key[1]}")
         table.put(key, CheckpointEntry(*fields[2:]))
     return table
+
+
+CHECKPOINT_SECONDS = 10.0
+"""Between two checkpoints of a busy directory: what recovery scans at most is what ten seconds append."""
+
+Waiter = Callable[[StorageFailed | None], None]
+
+
+class CheckpointedLog(Protocol):
+    """A log with an entry in the checkpoint (`store.LogStore`)."""
+
+    deleted: bool
+
+    @property
+    def key(self) -> PartitionKey: ...
+    @property
+    def checkpoint_entry(self) -> CheckpointEntry: ...
+    def checkpoint_saved(self, entry: CheckpointEntry) -> None: ...
+
+
+class CheckpointKeeper:
+    """Loop-owned. `table` holds the entries of all partitions, also of those not yet opened."""
+
+    def __init__(self, files: Files, path: str, threads: Threads, table: CheckpointTable) -> None:
+        self._files = files
+        self._path = path
+        self._threads = threads
+        self._committer: Committer | None = None
+        self._moved: dict[CheckpointedLog, None] = {}
+        self._saving: list[tuple[CheckpointedLog, CheckpointEntry]] = []
+        self._waiting: list[Waiter] = []
+        self._served: list[Waiter] = []
+        self._no_space: OSError | None = None
+        """Why the round's checkpoint was not written; set on the commit thread before the round ends."""
+        self._timer: Cancellable | None = None
+        self._changed = False
+        self._closed = False
+        self.table = table
+
+    def attach(self, committer: Committer) -> None:
+        """From now on checkpoints are written in this committer's rounds."""
+        self._committer = committer
+
+    def note(self, log: CheckpointedLog) -> None:
+        """The log has moved, so the next checkpoint tells where it stands now; not one that is deleted."""
+        if log.deleted:
+            return
+        self._moved[log] = None
+        if self._timer is None and not self._closed:
+            self._timer = self._threads.later(CHECKPOINT_SECONDS, self._due)
+
+    def forget(self, log: CheckpointedLog) -> None:
+        """The partition is deleted."""
+        self._moved.pop(log, None)
+        self._saving = [pair for pair in self._saving if pair[0] is not log]
+        self.remove(log.key)
+
+    def remove(self, key: PartitionKey) -> None:
+        """Leave a partition out of the next checkpoint."""
+        self.table.remove(key)
+        self._changed = True
+
+    async def save(self, log: CheckpointedLog) -> None:
+        """Wait until the entry is durable or the directory has failed. A full disk raises StorageFailed."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not log.deleted:
+            self._moved[log] = None
+        self._waiting.append(partial(_wake, future))
+        self._mark()
+        await future
+
+    def close(self) -> None:
+        """No more checkpoints by time."""
+        self._closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def take_entries(self) -> None:
+        """Bring the table up to date with the logs that moved."""
+        for log in self._moved:
+            entry = log.checkpoint_entry
+            self.table.put(log.key, entry)
+            self._saving.append((log, entry))
+            self._changed = True
+        self._moved.clear()
+
+    # -- the commit round's member ---------------------------------------------------------------------------
+
+    def begin_sync(self) -> SyncPlan:
+        self._served += self._waiting
+        self._waiting = []
+        self.take_entries()
+        if not self._changed:
+            return NOTHING
+        self._changed = False
+        return SyncPlan(jobs=(partial(self._write, self.table.image(clean=False)),))
+
+    def synced(self) -> None:
+        error, self._no_space = self._no_space, None
+        if error is not None:
+            self._postpone(error)
+            return
+        for log, entry in self._saving:
+            log.checkpoint_saved(entry)
+        self._end()
+
+    def sync_failed(self, error: OSError) -> None:
+        self._served += self._waiting
+        self._waiting = []
+        self._end()
+
+    def _write(self, image: bytes) -> None:
+        """On the commit thread. A full disk is reported and leaves the old file; all else raises OSError."""
+        try:
+            replace(self._files, self._path, image)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self._no_space = error
+
+    def _postpone(self, error: OSError) -> None:
+        """The disk is full: what should have been saved still has to be."""
+        _log.error("%s is not written and will be tried again: %s", self._path, error)
+        self._changed = True
+        again = [log for log, _ in self._saving]
+        self._end(StorageFailed("the broker's disk is full"))
+        for log in again:
+            self.note(log)
+
+    def _end(self, failure: StorageFailed | None = None) -> None:
+        self._saving.clear()
+        served, self._served = self._served, []
+        for wake in served:
+            wake(failure)
+
+    def _due(self) -> None:
+        self._timer = None
+        self._mark()
+
+    def _mark(self) -> None:
+        if self._committer is not None:
+            self._committer.mark_dirty(self)
+
+
+def _wake(future: asyncio.Future[None], failure: StorageFailed | None) -> None:
+    if future.done():
+        return
+    if failure is None:
+        future.set_result(None)
+    else:
+        future.set_exception(failure)
+
+
+ENDS_NAME = "durable-ends"
+ENDS_MAGIC = b"RVDE"
+ENDS_VERSION = 1
+
+SYNC_SECONDS = 1.0
+"""Between two syncs of the file: what a power failure leaves in doubt is what that time acknowledged."""
+UNKNOWN_END = -1
+"""The partition was there before this file: whatever batch is whole on the disk counts as durable."""
+
+_head = Struct(">4sH58x")
+_end_entry = Struct(">16siqq24x")
+_crc = Struct(">I")
+_end = Struct(">q")
+_END_AT, _CRC_AT = 20, _end_entry.size
+END_ENTRY_BYTES = _end_entry.size + _crc.size
+_FREE_END = bytes(END_ENTRY_BYTES)
+
+
+class Noted(NamedTuple):
+    """What is noted of a partition. `kept_bytes` are in files that recovery has put aside."""
+
+    durable_end: int
+    kept_bytes: int
+
+
+class DurableEnds:
+    """Loop-owned, but for the jobs it hands out. A partition's entry has its place in the file for good."""
+
+    def __init__(self, file: File, path: str, image: bytearray) -> None:
+        self._file = file
+        self._path = path
+        self._image = image
+        self._slots: dict[bytes, int] = {}
+        """By the beginning of the entry: ten thousand UUIDs would take a start 50 ms."""
+        self._free: list[int] = []
+        self._changed: tuple[int, int] | None = None
+        """The part of the image that is not in the file yet."""
+        self._refused = False
+        """A write failed, which the commit thread found: all is written again."""
+        self._threads: Threads | None = None
+        self._syncer: Worker | None = None
+        self._timer: Cancellable | None = None
+        for slot in range(_head.size, len(image), END_ENTRY_BYTES):
+            name = bytes(image[slot : slot + _END_AT])
+            whole = crc32c(image[slot : slot + _CRC_AT]) == _crc.unpack_from(image, slot + _CRC_AT)[0]
+            if whole and name not in self._slots:
+                self._slots[name] = slot
+            else:
+                self._free.append(slot)
+
+    def attach(self, threads: Threads, syncer: Worker) -> None:
+        """From now on the file is synced on this worker."""
+        self._threads, self._syncer = threads, syncer
+
+    def keys(self) -> list[PartitionKey]:
+        return [(UUID(bytes=name[:16]), int.from_bytes(name[16:], signed=True)) for name in self._slots]
+
+    def retain_only(self, topic_ids: Collection[UUID]) -> None:
+        """Forget the partitions of all other topics."""
+        known = {topic_id.bytes for topic_id in topic_ids}
+        for name in [name for name in self._slots if name[:16] not in known]:
+            self._free_slot(name)
+
+    def get(self, key: PartitionKey) -> Noted | None:
+        slot = self._slots.get(_name_of(key))
+        return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
+
+    def put(self, key: PartitionKey, noted: Noted) -> None:
+        """Say it in the next round's note."""
+        name = _name_of(key)
+        slot = self._slots.get(name)
+        if slot is None:
+            slot = self._slots[name] = self._free.pop() if self._free else self._grow()
+        _end_entry.pack_into(self._image, slot, key[0].bytes, key[1], *noted)
+        self._seal(slot)
+
+    def rise(self, key: PartitionKey, durable_end: int) -> None:
+        """Like `put` for a partition of which nothing else changes: for every partition in every round."""
+        slot = self._slots.get(_name_of(key))
+        if slot is None:
+            self.put(key, Noted(durable_end, 0))
+            return
+        _end.pack_into(self._image, slot + _END_AT, durable_end)
+        self._seal(slot)
+
+    def remove(self, key: PartitionKey) -> None:
+        """The partition is deleted."""
+        self._free_slot(_name_of(key))
+
+    def _free_slot(self, name: bytes) -> None:
+        slot = self._slots.pop(name, None)
+        if slot is not None:
+            self._image[slot : slot + END_ENTRY_BYTES] = _FREE_END
+            self._free.append(slot)
+            self._touch(slot)
+
+    def take(self) -> Job | None:
+        """What writes down all that was put since; for the commit thread, once what it says is true."""
+        if self._refused:
+            self._refused = False
+            self._changed = 0, len(self._image)
+        if self._changed is None:
+            return None
+        start, end = self._changed
+        self._changed = None
+        content = bytes(memoryview(self._image)[start:end])
+        if self._timer is None and self._threads is not None:
+            self._timer = self._threads.later(SYNC_SECONDS, self._sync_due)
+        return lambda: self._write(content, start)
+
+    def close(self) -> None:
+        """No more syncs by time."""
+        self._threads = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _write(self, content: bytes, position: int) -> None:
+        """On the commit thread. A failure leaves older, true notes, so it fails nothing else."""
+        try:
+            written = 0
+            while written < len(content):
+                written += self._file.write((memoryview(content)[written:],), position + written)
+        except OSError as error:
+            self._refused = True
+            _log.warning("%s: durable ends are not noted, which the next round does: %s", self._path, error)
+
+    def _sync_due(self) -> None:
+        self._timer = None
+        if self._syncer is not None:
+            self._syncer.submit(self._sync)
+
+    def _sync(self) -> None:
+        try:
+            self._file.sync()
+        except OSError as error:
+            _log.warning("%s: not synced: %s", self._path, error)
+
+    def _seal(self, slot: int) -> None:
+        end = slot + _CRC_AT
+        _crc.pack_into(self._image, end, crc32c(self._image[slot:end]))
+        self._touch(slot)
+
+    def _touch(self, slot: int) -> None:
+        changed = self._changed
+        if changed is None:
+            self._changed = slot, slot + END_ENTRY_BYTES
+        elif not changed[0] <= slot < changed[1]:
+            self._changed = min(changed[0], slot), max(changed[1], slot + END_ENTRY_BYTES)
+
+    def _grow(self) -> int:
+        slot = len(self._image)
+        self._image += _FREE_END
+        return slot
+
+
+def load_or_begin(files: Files, path: str, present: Iterable[PartitionKey]) -> DurableEnds:
+    """The notes of a directory. Without a file one is made, durably, which says of the partitions that are
+    `present` that nothing is known. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError."""
+    if not files.exists(path):
+        image = bytearray(_head.pack(ENDS_MAGIC, ENDS_VERSION))
+        for topic_id, partition in present:
+            entry = _end_entry.pack(topic_id.bytes, partition, UNKNOWN_END, 0)
+            image += entry + _crc.pack(crc32c(entry))
+        replace(files, path, bytes(image))
+    file = files.open(path, "write")
+    return DurableEnds(file, path, _checked(path, file.read(file.size(), 0)))
+
+
+def _checked(path: str, content: bytes) -> bytearray:
+    """The content cut to whole entries: a crash may have left a part of the last one."""
+    if len(content) < _head.size or content[:4] != ENDS_MAGIC:
+        raise FramedFileDamaged(path, f"does not begin with {ENDS_MAGIC!r}")
+    version = _head.unpack_from(content)[1]
+    if version > ENDS_VERSION:
+        raise FormatTooNew(path, version, ENDS_VERSION)
+    whole = (len(content) - _head.size) // END_ENTRY_BYTES * END_ENTRY_BYTES
+    return bytearray(content[: _head.size + whole])
+
+
+def _name_of(key: PartitionKey) -> bytes:
+    return key[0].bytes + key[1].to_bytes(4)

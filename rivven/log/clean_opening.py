@@ -8,17 +8,16 @@ from __future__ import annotations
 from rivven.log import plain_history
 from rivven.log.cut_files import kept_bytes
 from rivven.log.epoch_file import load_epochs
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import (
     Opened,
     OpenPlan,
     PartitionDamaged,
     add_active_segment,
     find_segments,
+    finish_pending,
     load_active,
     notes_of,
-    tidy,
 )
 from rivven.log.producer_snapshots import restore_producers
 from rivven.log.segment import base_offset_of
@@ -27,7 +26,7 @@ from rivven.log.segment import base_offset_of
 def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
     """Raises PartitionDamaged when the files are not what was left, and OSError."""
     saved, directory = plan.saved, plan.directory
-    names = tidy(files, directory)
+    names = finish_pending(files, directory)
     notes, noted = notes_of(files, plan, names)
     size = sum(files.size(f"{directory}/{name}") for name in names if base_offset_of(name) is not None)
     segments = find_segments(files, plan, names, saved.log_start_offset, notes)

@@ -10,17 +10,16 @@ from collections.abc import Collection
 from functools import partial
 
 from rivven.errors import RivvenError
-from rivven.log.checkpoint import CHECKPOINT_NAME
-from rivven.log.checkpoint_keeper import CheckpointKeeper
+from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointKeeper
 from rivven.log.committer import SYNCFS_FROM
+from rivven.log.context import LogContext
 from rivven.log.files import Files
 from rivven.log.framed_file import replace, write_whole
-from rivven.log.host import Host
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.segment import UNKNOWN_TIMESTAMP, segment_path
 from rivven.log.segment_index import index_paths
-from rivven.log.waiting import on_worker
+from rivven.log.threads import on_worker
 
 _log = logging.getLogger("rivven.log")
 
@@ -28,17 +27,17 @@ Saved = list[tuple[str, bytes]]
 
 
 async def close_cleanly(
-    host: Host, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str
+    context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str
 ) -> None:
     """Make everything durable and leave the mark; without it when anything could not be saved."""
     clean = True
     for log in logs:
         try:
             if log.loaded is not None and log.online:
-                await log.flush()
+                await log.writer.flush()
         except RivvenError as error:
             _log.error("%r could not be flushed: %s", log, error)
-    clean = all(log.online for log in logs) and host.committer.failure is None
+    clean = all(log.online for log in logs) and context.committer.failure is None
     contents: Saved = []
     for log in logs:
         if log.online and log.loaded is not None:
@@ -46,13 +45,15 @@ async def close_cleanly(
             keeper.note(log)
     keeper.close()
     keeper.take_entries()
-    job = partial(_save, host.files, contents, f"{path}/{CHECKPOINT_NAME}", keeper.table.image(clean), path)
+    job = partial(
+        _save, context.files, contents, f"{path}/{CHECKPOINT_NAME}", keeper.table.image(clean), path
+    )
     # Recovery may have put something aside, and no round come since. After a failure it could say too much.
-    note = host.durable_ends.take() if clean else None
+    note = context.durable_ends.take() if clean else None
     try:
         if note is not None:
-            await on_worker(host.threads, host.janitor, note)
-        await on_worker(host.threads, host.janitor, job)
+            await on_worker(context.threads, context.janitor, note)
+        await on_worker(context.threads, context.janitor, job)
     except OSError as error:
         _log.error("shutdown is not clean, the next start verifies the logs: %s", error)
 

@@ -9,6 +9,7 @@ it waits for a descriptor where opening finds none (`descriptors`), as nothing w
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -66,7 +67,7 @@ class Syncable(Protocol):
 
 
 class RoundNotes(Protocol):
-    """Writes down what a round made durable (`durable_ends.DurableEnds`)."""
+    """Writes down what a round made durable (`checkpoint.DurableEnds`)."""
 
     def take(self) -> Job | None:
         """Called when the members have said what the round covers: the note to write once it is durable."""
@@ -91,7 +92,7 @@ class Committer:
         self._on_failed = on_failed
         self._on_round = on_round
         self._notes = notes
-        self._worker = threads.worker("commit")
+        self.worker = threads.worker("commit")
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
         self._held: list[Job] = []
@@ -116,6 +117,12 @@ class Committer:
         """Call back on the loop when the running round, or else the next, has ended."""
         self._held.append(callback)
 
+    async def round_end(self) -> None:
+        """Return when the running round, or else the next, has ended. Something must be dirty."""
+        ended = asyncio.Event()
+        self.after_round(ended.set)
+        await ended.wait()
+
     def when_idle(self, callback: Job) -> None:
         """Call back on the loop once nothing is dirty and no round runs, or the directory failed."""
         if self._dirty or self.running or self._scheduled:
@@ -125,11 +132,11 @@ class Committer:
 
     def run(self, job: Job) -> None:
         """Run a job on the commit thread, between rounds; it must catch its own failures."""
-        self._worker.submit(job)
+        self.worker.submit(job)
 
     def close(self) -> None:
         """End the thread. Callers wait for `when_idle` first; a round in flight is finished unheard."""
-        self._worker.close()
+        self.worker.close()
 
     def fail(self, error: OSError) -> None:
         """A failure found elsewhere (a write) makes the directory unusable just as a failed sync does."""
@@ -163,7 +170,7 @@ class Committer:
         self.running = True
         self.covers_all = len(files) + len(directories) >= SYNCFS_FROM
         note = None if self._notes is None else self._notes.take()
-        self._worker.submit(partial(self._sync, members, files, directories, jobs, note))
+        self.worker.submit(partial(self._sync, members, files, directories, jobs, note))
 
     def _sync(
         self,

@@ -25,18 +25,19 @@ from rivven.log.checkpoint import (
     CHECKPOINT_NAME,
     CHECKPOINT_VERSION,
     CLEAN_FLAG,
+    ENDS_NAME,
+    CheckpointKeeper,
     CheckpointTable,
+    DurableEnds,
     PartitionKey,
+    load_or_begin,
     load_table,
 )
-from rivven.log.checkpoint_keeper import CheckpointKeeper
 from rivven.log.committer import Committer
-from rivven.log.durable_ends import ENDS_NAME, DurableEnds, load_or_begin
-from rivven.log.file_cache import FileCache, PatientFiles, SharingFiles
-from rivven.log.files import Files, Lock
+from rivven.log.context import BatchOpener, LogContext, LogEvents, LogLimits, NoEvents
+from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.free_space import FreeSpaceWatch
-from rivven.log.host import BatchOpener, Host, LogEvents, LogLimits, NoEvents
 from rivven.log.identity import (
     DirectoryRefused,
     DirectoryTooNew,
@@ -45,14 +46,12 @@ from rivven.log.identity import (
     lock_directory,
     refusal,
 )
-from rivven.log.opening import adopt, plan_of
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, Opened, OpenPlan
 from rivven.log.partition_log import PartitionLog
 from rivven.log.recovery import recover
 from rivven.log.reserve import DiskReserve, ReservedFiles
 from rivven.log.sealing import SegmentKeys
-from rivven.log.threads import Threads
-from rivven.log.waiting import on_worker, round_end
+from rivven.log.threads import Threads, on_worker
 
 PARTITIONS_NAME = "partitions"
 RECOVERIES_PER_JOB = 64
@@ -61,23 +60,27 @@ RECOVERIES_PER_JOB = 64
 _log = logging.getLogger("rivven.log")
 
 
-class _Found(NamedTuple):
+class _StartState(NamedTuple):
+    """What a start reads from the directory before it opens any partition."""
+
+    identity: Identity
+    table: CheckpointTable
+    ends: DurableEnds
     clean: bool
     synced: bool
+    one_disk: bool
 
 
 class LogDirectory:
     """See the module. `committer`, `files` and `threads` also serve the metadata journal in the same
     directory."""
 
-    def __init__(
-        self, path: str, host: Host, keeper: CheckpointKeeper, lock: Lock, identity: Identity, state: _Found
-    ) -> None:
+    def __init__(self, path: str, context: LogContext, lock: Lock, state: _StartState) -> None:
         self.path = path
-        self.identity = identity
-        self.committer = host.committer
-        self.files = host.files
-        self.threads = host.threads
+        self.identity = state.identity
+        self.committer = context.committer
+        self.files = context.files
+        self.threads = context.threads
         self.was_clean = state.clean
         """Whether the last shutdown was clean."""
         self.failure: str | None = None
@@ -85,15 +88,15 @@ class LogDirectory:
         self.cut_bytes = 0
         """Bytes that recovery has cut off logs since this start."""
         self._synced = state.synced
-        self._host = host
-        self._keeper = keeper
+        self._context = context
+        self._keeper = context.checkpoints
         self._lock = lock
         self._logs: dict[PartitionKey, PartitionLog] = {}
-        self._present: set[str] = set(host.files.list(host.partitions_path))
-        self._names = removal.Names(host.partitions_path)
+        self._present: set[str] = set(context.files.list(context.partitions_path))
+        self._names = removal.Names(context.partitions_path)
         self._half_removed: list[str] = []
         """Partitions whose deletion an earlier process began."""
-        self._space = FreeSpaceWatch(host, path)
+        self._space = FreeSpaceWatch(context, path)
 
     @classmethod
     def open(
@@ -122,17 +125,7 @@ class LogDirectory:
             records, files = ReservedFiles(files, reserve, contents=False), ReservedFiles(files, reserve)
         lock = lock_directory(files, path)
         try:
-            identity = load_or_create(files, path, node_id, cluster_id, entropy)
-            partitions = f"{path}/{PARTITIONS_NAME}"
-            if not files.exists(partitions):
-                files.make_directory(partitions)
-                files.sync_directory(path)
-            names = files.list(partitions)
-            table, clean = _load_checkpoint(files, path, names)
-            ends = _load_ends(files, path, names)
-            # After a crash: what the page cache still holds reaches the disk, all at once where that works.
-            one_disk = files.disk_of(path) == files.disk_of(partitions)
-            found = _Found(clean, not clean and one_disk and files.sync_all(path))
+            state = _read_state(files, path, load_or_create(files, path, node_id, cluster_id, entropy))
         except OSError as error:
             lock.release()
             raise refusal(path, error) from error
@@ -143,44 +136,39 @@ class LogDirectory:
         if limits is None:
             limits = LogLimits()
         cache = FileCache(records, limits.open_files)
-        files = SharingFiles(files, cache, one_disk=one_disk)
-        keeper = CheckpointKeeper(files, f"{path}/{CHECKPOINT_NAME}", threads, table)
-        failed: list[Callable[[OSError], None]] = []
-        committer = Committer(
-            files,
-            path,
-            threads,
-            on_failed=lambda error: failed[0](error),
-            on_round=events.commit_round,
-            notes=ends,
-        )
+        files = SharingFiles(files, cache, one_disk=state.one_disk)
+        keeper = CheckpointKeeper(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
+
+        def failed(error: OSError) -> None:
+            directory._failed(error)
+
+        committer = Committer(files, path, threads, failed, events.commit_round, state.ends)
         keeper.attach(committer)
         if opener is None:
             opener = ThreadBatchOpener(threads)
-        host = Host(
+        context = LogContext(
             files,
             threads,
             clock,
             committer,
-            partitions,
+            f"{path}/{PARTITIONS_NAME}",
             limits,
             events,
             opener,
             keeper,
             cache,
-            ends,
+            state.ends,
             keys,
             reserve,
         )
-        directory = cls(path, host, keeper, lock, identity, found)
-        failed.append(directory._failed)
+        directory = cls(path, context, lock, state)
         directory._remove_leftovers()
         directory._space.start()
         return directory
 
     def use_keys(self, keys: SegmentKeys) -> None:
         """Where sealed segments get their keys from; called before the first partition is opened."""
-        self._host.keys = keys
+        self._context.keys = keys
 
     # -- partitions ------------------------------------------------------------------------------------------
 
@@ -197,7 +185,7 @@ class LogDirectory:
     @property
     def accepting(self) -> bool:
         """Whether clients' appends are taken: free space is above the reserve."""
-        return self._host.accepting
+        return self._context.accepting
 
     def get(self, topic_id: UUID, partition: int) -> PartitionLog | None:
         """An open partition."""
@@ -222,7 +210,7 @@ class LogDirectory:
             new = self._make_directory(topic_id, partition, config)
             created = created or new
             saved = None if new else self._keeper.table.get((topic_id, partition))
-            log = PartitionLog(self._host, topic_id, partition, config, saved or NEVER_SAVED)
+            log = PartitionLog(self._context, topic_id, partition, config, saved or NEVER_SAVED)
             if not new and (saved is None or not self.was_clean):
                 found.append(log)
             else:
@@ -231,7 +219,7 @@ class LogDirectory:
             await self._recover(found[start : start + RECOVERIES_PER_JOB])
         if created:
             self.committer.mark_dirty(self._names)
-            await self._names.durable(self._host)
+            await self._names.durable(self._context)
             self._check_online()
         return [self._logs[topic_id, partition] for partition in partitions]
 
@@ -247,10 +235,10 @@ class LogDirectory:
         else:
             self._keeper.remove((topic_id, partition))
         name = f"{topic_id}-{partition}"
-        self._host.durable_ends.remove((topic_id, partition))
+        self._context.durable_ends.remove((topic_id, partition))
         self._present.discard(name)
-        self._names.new.discard(f"{self._host.partitions_path}/{name}")
-        await removal.remove_partition(self._host, name)
+        self._names.new.discard(f"{self._context.partitions_path}/{name}")
+        await removal.remove_partition(self._context, name)
 
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
         """Delete partitions of all other topics (a deletion that a crash interrupted); their names, and those
@@ -261,7 +249,7 @@ class LogDirectory:
         # A crash between a deletion and the next checkpoint: nothing else would ever take such entries out.
         for gone in [key for key in self._keeper.table.keys() if key[0] not in ids]:  # noqa: SIM118
             self._keeper.remove(gone)
-        self._host.durable_ends.retain_only(ids)
+        self._context.durable_ends.retain_only(ids)
         for name in strangers:
             topic_id, _, partition = name.rpartition("-")
             try:
@@ -274,13 +262,13 @@ class LogDirectory:
 
     async def _recover(self, logs: Sequence[PartitionLog]) -> None:
         """Open what a crash left, on one thread; a log that cannot be opened is offline."""
-        host, table = self._host, self._keeper.table
-        plans = [plan_of(log, table.get(log.key) or NEVER_SAVED, synced=self._synced) for log in logs]
+        context, table = self._context, self._keeper.table
+        plans = [log.open_plan(table.get(log.key) or NEVER_SAVED, synced=self._synced) for log in logs]
 
         def job() -> list[Opened | Exception]:
-            return [_try_recover(host, plan) for plan in plans]
+            return [_try_recover(context, plan) for plan in plans]
 
-        for log, opened in zip(logs, await on_worker(host.threads, host.readers, job), strict=True):
+        for log, opened in zip(logs, await on_worker(context.threads, context.readers, job), strict=True):
             self._logs[log.key] = log
             if isinstance(opened, Opened):
                 self._adopt(log, opened)
@@ -288,11 +276,11 @@ class LogDirectory:
                 log.take_offline(str(opened))
 
     def _adopt(self, log: PartitionLog, opened: Opened) -> None:
-        adopt(log, opened)
+        log.adopt(opened)
         self._keeper.note(log)
         if opened.cut_bytes:
             self.cut_bytes += opened.cut_bytes
-            self._host.events.recovery_cut(opened.cut_bytes)
+            self._context.events.recovery_cut(opened.cut_bytes)
             _log.warning(
                 "%s: recovery cut %d bytes after offset %d and kept them beside the log; leader epoch is %d",
                 log.path,
@@ -309,15 +297,15 @@ class LogDirectory:
         if self._keeper.table.get((topic_id, partition)) is not None:
             return False  # it existed: recovery says what is missing
         try:
-            path = f"{self._host.partitions_path}/{name}"
+            path = f"{self._context.partitions_path}/{name}"
             self.files.make_directory(path)
             partition_notes.begin(self.files, path)
             if config.encryption_enabled:
                 plain_history.make_mark(self.files, path)
             self._names.new.add(path)
         except OSError as error:
-            self._host.complain(f"cannot create partition {name}: {error}")
-            raise self._host.refused(error, "the broker's disk refused to create a partition") from error
+            self._context.log_error(f"cannot create partition {name}: {error}")
+            raise self._context.refused(error, "the broker's disk refused to create a partition") from error
         self._present.add(name)
         return True
 
@@ -326,7 +314,9 @@ class LogDirectory:
         for name in removal.leftovers(self._present):
             self._present.discard(name)
             self._half_removed.append(name.removesuffix(removal.DELETED_SUFFIX))
-            self._host.tidy(partial(removal.remove_tree, self.files, f"{self._host.partitions_path}/{name}"))
+            self._context.in_background(
+                partial(removal.remove_tree, self.files, f"{self._context.partitions_path}/{name}")
+            )
 
     # -- failing and ending ----------------------------------------------------------------------------------
 
@@ -336,9 +326,9 @@ class LogDirectory:
 
     def _failed(self, error: OSError) -> None:
         self.failure = str(error)
-        self._host.durable_ends.close()
+        self._context.durable_ends.close()
         _log.critical("log directory %s is offline: %s", self.path, error)
-        self._host.events.directory_failed(self.failure)
+        self._context.events.directory_failed(self.failure)
         for log in list(self._logs.values()):
             log.take_offline(self.failure)
 
@@ -346,21 +336,35 @@ class LogDirectory:
         """Flush, save what makes the next start instant, release the lock. `clean` False: only stop."""
         self._keeper.close()
         self._space.stop()
-        await self._host.settled()
+        await self._context.settled()
         try:
             if clean and self.online:
-                await closing.close_cleanly(self._host, self._keeper, self._logs.values(), self.path)
+                await closing.close_cleanly(self._context, self._keeper, self._logs.values(), self.path)
             elif self.committer.running:
-                await round_end(self._host)
+                await self._context.committer.round_end()
         finally:
             self.committer.close()
-            self._host.close()
+            self._context.close()
             self._lock.release()
 
 
-def _try_recover(host: Host, plan: OpenPlan) -> Opened | Exception:
+def _read_state(files: Files, path: str, identity: Identity) -> _StartState:
+    partitions = f"{path}/{PARTITIONS_NAME}"
+    if not files.exists(partitions):
+        files.make_directory(partitions)
+        files.sync_directory(path)
+    names = files.list(partitions)
+    table, clean = _load_checkpoint(files, path, names)
+    ends = _load_ends(files, path, names)
+    # After a crash: what the page cache still holds reaches the disk, all at once where that works.
+    one_disk = files.disk_of(path) == files.disk_of(partitions)
+    synced = not clean and one_disk and files.sync_all(path)
+    return _StartState(identity, table, ends, clean, synced, one_disk)
+
+
+def _try_recover(context: LogContext, plan: OpenPlan) -> Opened | Exception:
     try:
-        return recover(PatientFiles(host.files, host.cache), host.cache, plan)
+        return recover(PatientFiles(context.files, context.cache), context.cache, plan)
     except (OSError, StorageFailed) as error:
         return error
 

@@ -11,8 +11,7 @@ import logging
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, LeaderEpochs, decode_epochs
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FramedFileDamaged
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment

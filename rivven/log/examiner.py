@@ -27,8 +27,7 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting_keys import RewritingKeys, source_fields
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.threads import Threads
-from rivven.log.waiting import on_worker
+from rivven.log.threads import Threads, on_worker
 
 EXAMINATION_NAME = "examination"
 EXAMINATION_MAGIC = b"RVEX"
@@ -201,7 +200,7 @@ class Examiner:
                 self._damaged.add(key)
                 _log.error("%s will not be examined until restart: %s", log.path, error)
             except (OSError, RivvenError) as error:
-                log.host.complain(f"{log.path} cannot be examined now: {error}")
+                log.context.log_error(f"{log.path} cannot be examined now: {error}")
             finally:
                 self._claims.discard(key)
             if self._clock.monotonic() - self._saved_at >= SAVE_SECONDS:
@@ -218,8 +217,8 @@ class Examiner:
                     self._report(log, segment, count, places)
                     continue
                 # What names wrong times must not grow: the file beside it tells of a whole segment.
-                log.roll(self._clock.now_ms())
-                await log.flush()
+                log.writer.roll(self._clock.now_ms())
+                await log.writer.flush()
             lies, count, places = await self._read(log, segment, keep=True)
             self._report(log, segment, count, places)
             if not lies:

@@ -6,18 +6,11 @@ full to the last byte only what makes room does (`reserve`).
 
 from __future__ import annotations
 
-import errno
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
 
+from rivven.log.context import LogContext
 from rivven.log.threads import Cancellable
-
-if TYPE_CHECKING:
-    from rivven.log.host import Host
-
-NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
-"""What a write fails with when the disk is full: it is sound, and may have room again."""
 
 CHECK_SECONDS = 1.0
 """Between looks at the free space: at 1 GB/s a reserve of 1 GiB lasts that long."""
@@ -31,10 +24,10 @@ _log = logging.getLogger("rivven.log")
 
 
 class FreeSpaceWatch:
-    """Sets `Host.accepting` and keeps the reserve whole."""
+    """Sets `LogContext.accepting` and keeps the reserve whole."""
 
-    def __init__(self, host: Host, path: str) -> None:
-        self._host = host
+    def __init__(self, context: LogContext, path: str) -> None:
+        self._context = context
         self._path = path
         self._timer: Cancellable | None = None
         self._enough = True
@@ -42,11 +35,11 @@ class FreeSpaceWatch:
 
     def start(self) -> None:
         """Look now and from now on."""
-        reserve = self._host.reserve
+        reserve = self._context.reserve
         if reserve is not None:
             reserve.became_full = self._refuse
-            reserve.was_used = partial(self._host.threads.post, self._keep_whole)
-        if reserve is not None or self._host.limits.reserve_bytes > 0:
+            reserve.was_used = partial(self._context.threads.post, self._keep_whole)
+        if reserve is not None or self._context.limits.reserve_bytes > 0:
             self._look()
 
     def stop(self) -> None:
@@ -56,22 +49,22 @@ class FreeSpaceWatch:
 
     def _refuse(self) -> None:
         """On any thread, before the first block is given back."""
-        self._host.accepting = False
+        self._context.accepting = False
 
     def _look(self) -> None:
-        host = self._host
+        context = self._context
         try:
-            self._compare(host.files.free_bytes(self._path))
+            self._compare(context.files.free_bytes(self._path))
         except OSError as error:
-            host.complain(f"free space of {self._path} is unknown: {error}")
+            context.log_error(f"free space of {self._path} is unknown: {error}")
         self._keep_whole()
         self._accept()
-        self._timer = host.threads.later(CHECK_SECONDS, self._look)
+        self._timer = context.threads.later(CHECK_SECONDS, self._look)
 
     def _compare(self, free: int) -> None:
-        if free < FULL_BYTES and self._host.reserve is not None:
-            self._host.reserve.notice()
-        reserve = self._host.limits.reserve_bytes
+        if free < FULL_BYTES and self._context.reserve is not None:
+            self._context.reserve.notice()
+        reserve = self._context.limits.reserve_bytes
         if self._enough and free < reserve:
             self._enough = False
             _log.error("%d bytes free of a reserve of %d: produce is refused", free, reserve)
@@ -80,24 +73,24 @@ class FreeSpaceWatch:
             _log.warning("%d bytes free: produce is accepted again", free)
 
     def _keep_whole(self) -> None:
-        host, reserve = self._host, self._host.reserve
+        context, reserve = self._context, self._context.reserve
         if reserve is None or self._refilling or (reserve.is_whole and not reserve.full):
             return
         self._refilling = True
 
         def refill() -> None:
             reserve.refill()
-            host.threads.post(self._refilled)
+            context.threads.post(self._refilled)
 
-        host.tidy(refill)
+        context.in_background(refill)
 
     def _refilled(self) -> None:
         self._refilling = False
         self._accept()
 
     def _accept(self) -> None:
-        host = self._host
-        host.accepting = self._enough
+        context = self._context
+        context.accepting = self._enough
         # Looked at last, as another thread may be finding out just now.
-        if host.reserve is not None and host.reserve.full:
-            host.accepting = False
+        if context.reserve is not None and context.reserve.full:
+            context.accepting = False

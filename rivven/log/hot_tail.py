@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from rivven.log.files import Buffer
-from rivven.log.reading import ReadResult, Wanted
+from rivven.log.reading import ReadRequest, ReadResult
 from rivven.log.sealed_reading import JOINED_BYTES_MAX
 
 ENTRY_BYTES = 512
@@ -86,18 +86,18 @@ class HotTail:
         self._entries[base_offset] = entry
         self._memory.keep(entry)
 
-    def read(self, wanted: Wanted) -> ReadResult | None:
+    def read(self, request: ReadRequest) -> ReadResult | None:
         """The batches from the one that begins at the wanted offset; None when that is not here."""
-        entry = self._entries.get(wanted.offset)
+        entry = self._entries.get(request.offset)
         if entry is None:
             return None
-        if entry.next_offset > wanted.upper_bound:
-            return wanted.nothing
-        if entry.size > wanted.max_bytes and not wanted.at_least_one:
-            return wanted.nothing
+        if entry.next_offset > request.upper_bound:
+            return request.nothing
+        if entry.size > request.max_bytes and not request.at_least_one:
+            return request.nothing
         buffers: list[Buffer] = []
         total = count = 0
-        next_offset = wanted.offset
+        next_offset = request.offset
         while True:
             buffers += entry.buffers
             total += entry.size
@@ -106,12 +106,12 @@ class HotTail:
             following = entry.following
             if following is None or count >= BATCHES_MAX:
                 break
-            if following.next_offset > wanted.upper_bound or total + following.size > wanted.max_bytes:
+            if following.next_offset > request.upper_bound or total + following.size > request.max_bytes:
                 break
             entry = following
         if total < JOINED_BYTES_MAX * count:
             buffers = [b"".join(buffers)]
-        return ReadResult(buffers, total, wanted.offset, next_offset)
+        return ReadResult(buffers, total, request.offset, next_offset)
 
     def bytes_between(self, from_offset: int, upper_bound: int) -> int | None:
         """Plain bytes between two offsets; None when they are not known here."""

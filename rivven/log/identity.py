@@ -14,8 +14,7 @@ from uuid import UUID
 
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
-from rivven.log.files import Files, Lock
-from rivven.log.free_space import NO_SPACE
+from rivven.log.files import NO_SPACE, Files, Lock
 
 IDENTITY_NAME = "identity.json"
 LOCK_NAME = "lock"

@@ -110,24 +110,24 @@ class SegmentIndex:
         """The content of the `.timeindex` file."""
         return b"".join(map(_time_entry.pack, self._times, self._time_offsets))
 
-
-def decode_index(offsets: bytes, times: bytes, segment_bytes: int) -> SegmentIndex | None:
-    """From the contents of both files; None when they cannot be the index of a segment of this size."""
-    if len(offsets) % OFFSET_ENTRY_BYTES or len(times) % TIME_ENTRY_BYTES:
-        return None
-    pairs = array("I", offsets)
-    if _SWAP:
-        pairs.byteswap()
-    index = SegmentIndex()
-    index._offsets = pairs[0::2]
-    index._positions = pairs[1::2]
-    for timestamp, relative_offset in _time_entry.iter_unpack(times):
-        index._times.append(timestamp)
-        index._time_offsets.append(relative_offset)
-    if index._positions and index._positions[-1] >= segment_bytes:
-        return None
-    columns = (index._offsets, index._positions, index._times, index._time_offsets)
-    return index if all(map(_ascends, columns)) else None
+    @classmethod
+    def decode(cls, offsets: bytes, times: bytes, segment_bytes: int) -> SegmentIndex | None:
+        """Read the contents of both files; None when they do not fit a segment of this size."""
+        if len(offsets) % OFFSET_ENTRY_BYTES or len(times) % TIME_ENTRY_BYTES:
+            return None
+        pairs = array("I", offsets)
+        if _SWAP:
+            pairs.byteswap()
+        index = cls()
+        index._offsets = pairs[0::2]
+        index._positions = pairs[1::2]
+        for timestamp, relative_offset in _time_entry.iter_unpack(times):
+            index._times.append(timestamp)
+            index._time_offsets.append(relative_offset)
+        if index._positions and index._positions[-1] >= segment_bytes:
+            return None
+        columns = (index._offsets, index._positions, index._times, index._time_offsets)
+        return index if all(map(_ascends, columns)) else None
 
 
 def _ascends(column: array[int]) -> bool:

@@ -16,12 +16,12 @@ from typing import Protocol
 from uuid import UUID
 
 from rivven.errors import RivvenError
-from rivven.log.file_cache import FileCache
+from rivven.log.files import FileCache
 from rivven.log.partition_log import PartitionLog
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNREAD, Segment
 from rivven.log.segment_kind import PlainRefused, learn
-from rivven.log.waiting import on_worker, round_end
+from rivven.log.threads import on_worker
 
 LOOK_SECONDS = 60.0
 """Between two looks at topics without a mark: with their segments in memory one costs some 10 µs a
@@ -106,24 +106,24 @@ async def _all_sealed(log: PartitionLog) -> bool:
     """Whether it is certain that neither its files nor what waits to be written are plain."""
     if log.deleted or not log.online or not log.config.encryption_enabled:
         return False
-    host = log.host
+    context = log.context
     try:
         loaded = log.usable()
         if loaded.replacing:
             return False
         for _ in range(ROUNDS):
             if loaded.directory_dirty:
-                host.committer.mark_dirty(log)
-            elif not loaded.syncing:
+                context.committer.mark_dirty(log.writer)
+            elif not log.writer.syncing:
                 break
-            await round_end(host)
+            await context.committer.round_end()
         held = [segment for segment in loaded.segments if segment.end_position]
         if any(segment.sealed is None for segment in held):
             return False
         unread = [segment for segment in held if segment.sealed is UNREAD]
         if not unread:
             return log.online
-        sealed = await on_worker(host.threads, host.readers, partial(_learn_all, host.cache, unread))
+        sealed = await on_worker(context.threads, context.readers, partial(_learn_all, context.cache, unread))
     except (OSError, RivvenError, BatchDamaged) as error:
         _log.debug("%s: its segments cannot be looked at: %s", log.path, error)
         return False

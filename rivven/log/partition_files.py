@@ -12,8 +12,7 @@ from rivven.errors import StorageFailed
 from rivven.log import compaction_swap, partition_notes
 from rivven.log.checkpoint import CheckpointEntry
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import FileCache, Files
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producers import Producers
@@ -85,7 +84,7 @@ class Opened:
     """The notes are on the disk."""
 
 
-def tidy(files: Files, directory: str) -> list[str]:
+def finish_pending(files: Files, directory: str) -> list[str]:
     """The names in the directory after unfinished work of others is completed."""
     names = files.list(directory)
     if compaction_swap.pending(names):

@@ -11,8 +11,7 @@ from typing import Protocol
 
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
 from rivven.log.scanning import BatchDamaged

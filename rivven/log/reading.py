@@ -13,7 +13,7 @@ from typing import NamedTuple
 from rivven.log.files import Buffer
 from rivven.log.scanning import BatchDamaged
 
-Reader = Callable[[int, int], Buffer | None]
+ReadAt = Callable[[int, int], Buffer | None]
 """read(size, position): fewer bytes at the end of what is there; None when it would block."""
 
 READ_BYTES_MIN = 16 << 10
@@ -40,14 +40,14 @@ class ReadResult(NamedTuple):
     next_offset: int
 
 
-class Found(NamedTuple):
+class SegmentRead(NamedTuple):
     """A result, None when the segment has no batch for the offset; and the position after what was read."""
 
     result: ReadResult | None
     position: int
 
 
-class Wanted(NamedTuple):
+class ReadRequest(NamedTuple):
     """What a fetch asks of one partition; never a batch that ends at or above `upper_bound`."""
 
     offset: int
@@ -61,17 +61,17 @@ class Wanted(NamedTuple):
 
 
 def read_batches(
-    read: Reader, position: int, end: int, wanted: Wanted, limit: int, indexed: int = -1
-) -> Found | None:
-    """Read batches from the one containing or following `wanted.offset`, scanning forward from `position`.
+    read: ReadAt, position: int, end: int, request: ReadRequest, limit: int, indexed: int = -1
+) -> SegmentRead | None:
+    """Read batches from the one containing or following `request.offset`, scanning forward from `position`.
 
     `end` is where the segment's bytes end, `limit` the most to read at once, `indexed` the last offset of
     the batch at `position` if an index said so (-1 otherwise). None when it would block, or need more than
     `limit` for one batch. Raises BatchDamaged when there is no batch where one must be, IndexWrong when the
     index lied.
     """
-    offset = wanted.offset
-    chunk_bytes = max(wanted.max_bytes, READ_BYTES_MIN)
+    offset = request.offset
+    chunk_bytes = max(request.max_bytes, READ_BYTES_MIN)
     while position + _FRAME_BYTES <= end:
         chunk = read(min(chunk_bytes, end - position, limit), position)
         if chunk is None or len(chunk) < _FRAME_BYTES:
@@ -86,10 +86,10 @@ def read_batches(
             if length < _LENGTH_MIN:
                 raise BatchDamaged(position + at, f"batch length {length} is impossible")
             if base + delta >= offset:
-                return _take(read, chunk, at, position, wanted, limit)
+                return _take(read, chunk, at, position, request, limit)
             at += length + _LENGTH_AFTER
         position += at
-    return Found(None, end)
+    return SegmentRead(None, end)
 
 
 def _check_indexed(chunk: Buffer, last_offset: int) -> None:
@@ -99,20 +99,20 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
 
 
 def _take(
-    read: Reader, chunk: Buffer, at: int, chunk_position: int, wanted: Wanted, limit: int
-) -> Found | None:
+    read: ReadAt, chunk: Buffer, at: int, chunk_position: int, request: ReadRequest, limit: int
+) -> SegmentRead | None:
     """The first batch is at `at` in the chunk: as many as fit, at least one if so asked."""
     base, length, delta = _frame.unpack_from(chunk, at)
     size = length + _LENGTH_AFTER
     position = chunk_position + at
-    _, max_bytes, upper_bound, at_least_one = wanted
+    _, max_bytes, upper_bound, at_least_one = request
     if base + delta >= upper_bound or (size > max_bytes and not at_least_one):
-        return Found(wanted.nothing, position)
+        return SegmentRead(request.nothing, position)
     if at + size > len(chunk):
         whole = read(size, position) if size <= limit else None
         if whole is None or len(whole) < size:
             return None
-        return Found(ReadResult([whole], size, base, base + delta + 1), position + size)
+        return SegmentRead(ReadResult([whole], size, base, base + delta + 1), position + size)
     stop = min(len(chunk), at + max(max_bytes, size))
     end = at + size
     next_offset = base + delta + 1
@@ -127,4 +127,4 @@ def _take(
         end = after
         next_offset = following + delta + 1
     taken = memoryview(chunk)[at:end]
-    return Found(ReadResult([taken], end - at, base, next_offset), chunk_position + end)
+    return SegmentRead(ReadResult([taken], end - at, base, next_offset), chunk_position + end)

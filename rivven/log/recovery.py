@@ -20,8 +20,7 @@ from rivven.log import plain_history
 from rivven.log.cut_files import keep_segment, keep_tail, kept_bytes
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.file_cache import FileCache, FileRef
-from rivven.log.files import File, Files
+from rivven.log.files import File, FileCache, FileRef, Files
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_files import (
     Opened,
@@ -29,8 +28,8 @@ from rivven.log.partition_files import (
     PartitionDamaged,
     add_active_segment,
     find_segments,
+    finish_pending,
     notes_of,
-    tidy,
 )
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
@@ -57,7 +56,7 @@ class _Recovery:
         self._cache = cache
         self._plan = plan
         self._directory = plan.directory
-        self._names = tidy(files, plan.directory)
+        self._names = finish_pending(files, plan.directory)
         if plan.sealing and self._is_new():
             plain_history.make_mark(files, plan.directory)
             files.sync_directory(plan.directory)

@@ -18,7 +18,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
-from rivven.log import compaction_swap, replacing
+from rivven.log import compaction_swap
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction import ClosedSegment
 from rivven.log.compaction_swap import PreparedSegment
@@ -36,7 +36,7 @@ from rivven.log.rewriting_keys import (
     read_segment_header,
 )
 from rivven.log.sealing import SegmentHeader
-from rivven.log.waiting import on_worker, round_end
+from rivven.log.threads import on_worker
 
 PART_BYTES = 16 << 20
 """Copied by one job: a fraction of a second, so that compaction in the same worker process does not wait."""
@@ -263,13 +263,13 @@ class Reencryptor:
         older = self._keys.older(topic_id)
         logs = self._logs_of(topic_id)
         for log in logs:
-            await _durable_so_far(log)
+            await log.writer.flush(log.log_end_offset)
         busy = any(log.key in self._claims for log in logs)
         if not logs or busy or not await self._survey(topic_id, progress):
             return None
-        host = logs[0].host
-        on_disk = partial(key_ids_on_disk, host.files, host.partitions_path, topic_id)
-        unused = older - await on_worker(host.threads, host.readers, on_disk)
+        context = logs[0].context
+        on_disk = partial(key_ids_on_disk, context.files, context.partitions_path, topic_id)
+        unused = older - await on_worker(context.threads, context.readers, on_disk)
         if unused:
             await self._keys.retire(topic_id, unused)
         return len(unused)
@@ -297,24 +297,24 @@ class Reencryptor:
             return
         loaded = log.usable()
         if stale[-1][0].base_offset == loaded.active.base_offset:
-            log.roll(self._clock.now_ms())
+            log.writer.roll(self._clock.now_ms())
         await self._make_rewritable(log)
-        closed = {segment.base_offset: segment for segment in replacing.closed_segments(log, loaded)}
+        closed = {segment.base_offset: segment for segment in log.closed_segments()}
         for segment, header in stale:
             whole = closed.get(segment.base_offset)
             if whole is None:
                 continue  # its index is not saved yet, or retention took it: the next round looks again
-            if not log.host.accepting:
+            if not log.context.accepting:
                 raise StorageFailed("the disk is nearly full")
             if not await self._rewrite(log, whole, header, progress):
                 return
 
     async def _make_rewritable(self, log: PartitionLog) -> None:
         """Bring the saved recovery point to the end of the last closed segment."""
-        await _durable_so_far(log)
-        host = log.host
-        await on_worker(host.threads, host.janitor, _nothing)  # behind the writing of its index
-        await host.checkpoints.save(log)
+        await log.writer.flush(log.log_end_offset)
+        context = log.context
+        await on_worker(context.threads, context.janitor, _nothing)  # behind the writing of its index
+        await context.checkpoints.save(log)
         log.check_usable()
 
     async def _rewrite(
@@ -360,8 +360,8 @@ class Reencryptor:
         return int(written)
 
     async def _remove(self, log: PartitionLog, path: str) -> None:
-        host = log.host
-        await on_worker(host.threads, host.janitor, partial(_remove_if_there, host.files, path))
+        context = log.context
+        await on_worker(context.threads, context.janitor, partial(_remove_if_there, context.files, path))
 
     # -- segments --------------------------------------------------------------------------------------------
 
@@ -385,35 +385,22 @@ class Reencryptor:
     async def _headers(
         self, log: PartitionLog, segments: list[ClosedSegment]
     ) -> list[tuple[ClosedSegment, SegmentHeader | None]]:
-        host, topic_id, partition = log.host, log.topic_id, log.partition
+        context, topic_id, partition = log.context, log.topic_id, log.partition
 
         def job() -> list[tuple[ClosedSegment, SegmentHeader | None]]:
-            found = [(one, read_segment_header(host.files, one, topic_id, partition)) for one in segments]
+            found = [(one, read_segment_header(context.files, one, topic_id, partition)) for one in segments]
             for one, header in found:
                 if header is None and self._keys.only_sealed(topic_id):
                     raise forged(one)
             return found
 
-        return await on_worker(host.threads, host.readers, job) if segments else []
+        return await on_worker(context.threads, context.readers, job) if segments else []
 
     def _is_current(self, log: PartitionLog, header: SegmentHeader | None) -> bool:
         """Whether a segment with this header is as a new one would be, or plain in a topic that is."""
         if header is None:
             return not log.config.encryption_enabled
         return header.topic_key_id == self._keys.newest(log.topic_id)
-
-
-async def _durable_so_far(log: PartitionLog) -> None:
-    """Return once everything appended until now is durable; unlike `flush`, also under a load without gaps.
-
-    Raises KAFKA_STORAGE_ERROR.
-    """
-    target = log.log_end_offset
-    while log.durable_end < min(target, log.log_end_offset):
-        log.check_usable()
-        log.host.committer.mark_dirty(log)
-        await round_end(log.host)
-    log.check_usable()
 
 
 def _nothing() -> None:

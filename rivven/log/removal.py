@@ -14,10 +14,9 @@ from functools import partial
 
 from rivven.errors import StorageFailed
 from rivven.log.committer import SyncPlan
+from rivven.log.context import LogContext
 from rivven.log.descriptors import patiently
 from rivven.log.files import Files
-from rivven.log.host import Host
-from rivven.log.waiting import round_end
 
 DELETED_SUFFIX = ".deleted"
 
@@ -43,32 +42,32 @@ class Names:
     def sync_failed(self, error: OSError) -> None:
         self._rounds += 1
 
-    async def durable(self, host: Host) -> None:
+    async def durable(self, context: LogContext) -> None:
         """Return once the round this was marked dirty for has ended, well or not."""
         rounds = self._rounds
-        host.committer.mark_dirty(self)
+        context.committer.mark_dirty(self)
         while self._rounds == rounds:
-            await round_end(host)
+            await context.committer.round_end()
 
 
-async def remove_partition(host: Host, name: str) -> None:
+async def remove_partition(context: LogContext, name: str) -> None:
     """Rename a partition's directory away, durably, and remove its files in the background.
 
     Raises KAFKA_STORAGE_ERROR.
     """
     future: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
-    path = f"{host.partitions_path}/{name}"
+    path = f"{context.partitions_path}/{name}"
 
     def job() -> None:
-        reason = _rename_away(host.files, host.partitions_path, path)
-        host.threads.post(partial(_finish, future, reason))
+        reason = _rename_away(context.files, context.partitions_path, path)
+        context.threads.post(partial(_finish, future, reason))
 
-    host.committer.run(job)
+    context.committer.run(job)
     reason = await future
     if reason is not None:
         _log.error("partition directory %s cannot be removed: %s", path, reason)
         raise StorageFailed("the broker's disk refused to delete a partition")
-    host.tidy(partial(remove_tree, host.files, path + DELETED_SUFFIX))
+    context.in_background(partial(remove_tree, context.files, path + DELETED_SUFFIX))
 
 
 def leftovers(names: Iterable[str]) -> list[str]:

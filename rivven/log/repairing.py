@@ -16,12 +16,14 @@ from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
     CHECKPOINT_VERSION,
+    ENDS_NAME,
+    UNKNOWN_END,
     PartitionKey,
+    load_or_begin,
     load_table,
 )
 from rivven.log.compaction_swap import CHECKPOINT_NAME as COMPACTION_NAME
 from rivven.log.cut_files import cut_names, kept_bytes
-from rivven.log.durable_ends import ENDS_NAME, UNKNOWN_END, load_or_begin
 from rivven.log.files import File, Files
 from rivven.log.identity import IDENTITY_NAME, lock_directory
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN

@@ -19,8 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from rivven.log.files import Buffer, File, Files, Lock, OpenMode
-from rivven.log.free_space import NO_SPACE
+from rivven.log.files import NO_SPACE, Buffer, File, Files, Lock, OpenMode
 
 RESERVE_NAME: Final = "disk-reserve"
 CHECKPOINTS: Final = 2

@@ -9,7 +9,7 @@ from __future__ import annotations
 from struct import Struct
 
 from rivven.log.files import Buffer
-from rivven.log.reading import READ_BYTES_MIN, Found, IndexWrong, Reader, ReadResult, Wanted
+from rivven.log.reading import READ_BYTES_MIN, IndexWrong, ReadAt, ReadRequest, ReadResult, SegmentRead
 from rivven.log.scanning import BatchDamaged
 from rivven.log.sealing import (
     FORMAT_VERSION,
@@ -37,17 +37,17 @@ _Frames = list[tuple[int, memoryview]]
 
 
 def read_frames(
-    read: Reader,
+    read: ReadAt,
     position: int,
     end: int,
-    wanted: Wanted,
+    request: ReadRequest,
     limit: int,
     frames_max: int,
     seal: Seal,
     indexed: int = -1,
     *,
     passed_max: int,
-) -> Found | None:
+) -> SegmentRead | None:
     """Like `reading.read_batches`, with at most `frames_max` frames in the result, which is plain.
 
     Frames on the way to the first are opened too, or a changed offset would make a reader pass over records
@@ -55,7 +55,7 @@ def read_frames(
     not open, IndexWrong when the index lied.
     """
     passed = 0
-    chunk_bytes = min(max(wanted.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
+    chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
     while position + FRAME_CLEAR_BYTES <= end:
         chunk = read(min(chunk_bytes, end - position, limit), position)
         if chunk is None or len(chunk) < FRAME_CLEAR_BYTES:
@@ -66,23 +66,23 @@ def read_frames(
         at = 0
         while at + FRAME_CLEAR_BYTES <= len(chunk):
             _, last, size = _at(chunk, at, position)
-            wants = last >= wanted.offset
-            if wants and size - FRAME_OVERHEAD_BYTES > wanted.max_bytes and not wanted.at_least_one:
-                return Found(wanted.nothing, position + at)
+            wants = last >= request.offset
+            if wants and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
+                return SegmentRead(request.nothing, position + at)
             if at + size > len(chunk):
                 whole = read(size, position + at) if size <= limit else None
                 if whole is None or len(whole) < size:
                     return None
                 chunk, position, at = whole, position + at, 0
             if wants:
-                return _take(memoryview(chunk), at, position, wanted, frames_max, seal)
+                return _take(memoryview(chunk), at, position, request, frames_max, seal)
             if passed == passed_max:
                 return None
             open_at(seal, position + at, memoryview(chunk)[at : at + size])
             passed += 1
             at += size
         position += at
-    return Found(None, end)
+    return SegmentRead(None, end)
 
 
 def _at(chunk: Buffer, at: int, chunk_position: int) -> tuple[int, int, int]:
@@ -102,13 +102,13 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
 
 
 def _take(
-    chunk: memoryview, at: int, chunk_position: int, wanted: Wanted, frames_max: int, seal: Seal
-) -> Found:
+    chunk: memoryview, at: int, chunk_position: int, request: ReadRequest, frames_max: int, seal: Seal
+) -> SegmentRead:
     """The first frame is whole at `at` in the chunk: as many as fit."""
     frames: _Frames = []
     base, last, size = _at(chunk, at, chunk_position)
-    if last >= wanted.upper_bound:
-        return Found(wanted.nothing, chunk_position + at)
+    if last >= request.upper_bound:
+        return SegmentRead(request.nothing, chunk_position + at)
     first_offset = base
     total = next_offset = 0
     while True:
@@ -119,11 +119,11 @@ def _take(
         if at + FRAME_CLEAR_BYTES > len(chunk) or len(frames) >= frames_max:
             break
         base, last, size = _at(chunk, at, chunk_position)
-        if at + size > len(chunk) or last >= wanted.upper_bound:
+        if at + size > len(chunk) or last >= request.upper_bound:
             break
-        if total + size - FRAME_OVERHEAD_BYTES > wanted.max_bytes:
+        if total + size - FRAME_OVERHEAD_BYTES > request.max_bytes:
             break
-    return Found(
+    return SegmentRead(
         ReadResult(_opened(frames, total, seal), total, first_offset, next_offset), chunk_position + at
     )
 

@@ -1,15 +1,17 @@
-"""One segment of a partition: a file of whole batches, where it ends, its index and its largest timestamp.
+"""One segment of a partition, and the set of segments that are written but not yet synced.
 
-Loop-owned. It writes nothing itself. The names in a partition's directory are Kafka's: the base offset in 20
-digits, then `.log`, `.index`, `.timeindex`, `.snapshot`.
+Both belong to the event loop and write nothing themselves. The names in a partition's directory are Kafka's:
+the base offset in 20 digits, then `.log`, `.index`, `.timeindex` or `.snapshot`.
 """
 
 from __future__ import annotations
 
 from enum import Enum
+from functools import partial
 from typing import Final
 
-from rivven.log.file_cache import FileRef
+from rivven.log.descriptors import patiently
+from rivven.log.files import File, FileCache, FileRef
 from rivven.log.index import SegmentIndex
 from rivven.log.scanning import Hole
 from rivven.log.sealing import FRAME_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, Seal, SegmentHeader
@@ -156,3 +158,73 @@ class Segment:
     def _note_time(self, index: SegmentIndex) -> None:
         if self.max_timestamp >= 0:
             index.add_time(self.max_timestamp, self.max_timestamp_offset - self.base_offset)
+
+
+class PinBudget:
+    """How many more files may be kept open for being dirty. Loop-owned, one per directory."""
+
+    __slots__ = ("left",)
+
+    def __init__(self, left: int) -> None:
+        self.left = left
+
+
+class _Reopened:
+    """Opens the file again to sync it."""
+
+    __slots__ = ("_cache", "_segment")
+
+    def __init__(self, cache: FileCache, segment: Segment) -> None:
+        self._cache = cache
+        self._segment = segment
+
+    def sync(self) -> None:
+        patiently(partial(self._cache.get, self._segment.data)).sync()
+
+
+class DirtyFiles:
+    """The dirty segments of one log, in the order in which they became dirty.
+
+    The kernel reports a failed write-back to descriptors that were open when it happened, so a file stays
+    open from its first unsynced byte. Beyond the budget a file is opened again for its sync; Linux then
+    still reports an error that nobody has seen yet.
+    """
+
+    __slots__ = ("_budget", "_cache", "_files", "_pinned")
+
+    def __init__(self, budget: PinBudget, cache: FileCache) -> None:
+        self._budget = budget
+        self._cache = cache
+        self._files: dict[Segment, File | _Reopened] = {}
+        self._pinned = 0
+
+    def __contains__(self, segment: Segment) -> bool:
+        return segment in self._files
+
+    def add(self, segment: Segment, file: File) -> None:
+        """The file has unsynced bytes."""
+        if segment in self._files:
+            return
+        if self._budget.left > 0:
+            self._budget.left -= 1
+            self._pinned += 1
+            self._files[segment] = file
+        else:
+            self._files[segment] = _Reopened(self._cache, segment)
+
+    def discard(self, segment: Segment) -> None:
+        """The segment is gone; nobody needs its bytes."""
+        gone = self._files.pop(segment, None)
+        if gone is not None and not isinstance(gone, _Reopened):
+            self._release(1)
+
+    def take(self) -> list[File | _Reopened]:
+        """What a commit round has to sync; nothing is dirty afterwards."""
+        files = list(self._files.values())
+        self._files.clear()
+        self._release(self._pinned)
+        return files
+
+    def _release(self, count: int) -> None:
+        self._pinned -= count
+        self._budget.left += count

@@ -8,10 +8,9 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from rivven.log import true_times
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import write_whole
-from rivven.log.index import SegmentIndex, decode_index
+from rivven.log.index import SegmentIndex
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
 from rivven.log.segment_kind import headers_from, learn
@@ -80,7 +79,7 @@ def _read(files: Files, segment: Segment) -> SegmentIndex | None:
             return None
         file = files.open(path, "read")
         contents.append(file.read(file.size(), 0))
-    index = decode_index(contents[0], contents[1], segment.written_position)
+    index = SegmentIndex.decode(contents[0], contents[1], segment.written_position)
     if index is None or (not contents[1] and segment.written_position > segment.start):
         return None
     return index

@@ -12,8 +12,10 @@ import logging
 import queue
 import threading
 from collections.abc import Callable
-from typing import Protocol
+from functools import partial
+from typing import Protocol, TypeVar
 
+T = TypeVar("T")
 Job = Callable[[], None]
 
 _log = logging.getLogger("rivven.log")
@@ -120,3 +122,30 @@ class ThreadWorker:
             except Exception:  # noqa: BLE001 - a job that fails must not end the thread others depend on
                 _log.exception("a job of worker %s failed", self._name)
             del job  # do not keep buffers and files alive while waiting
+
+
+async def on_worker(threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
+    """Run a blocking function on a worker; its exception is raised here. It runs even if the waiter is
+    cancelled."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+    def job() -> None:
+        try:
+            result = function()
+        except Exception as error:  # noqa: BLE001 - it is raised in the waiter
+            threads.post(partial(_fail, future, error))
+        else:
+            threads.post(partial(_succeed, future, result))
+
+    worker.submit(job)
+    return await future
+
+
+def _succeed(future: asyncio.Future[T], result: T) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
+def _fail(future: asyncio.Future[T], error: Exception) -> None:
+    if not future.done():
+        future.set_exception(error)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.files import Files
-from rivven.log.index import SegmentIndex, decode_index
+from rivven.log.index import SegmentIndex
 from rivven.log.segment import Segment
 
 TIMES_MAGIC = b"RVTT"
@@ -56,7 +56,7 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
         payload = found[1]
         size, largest, largest_offset, first = _head.unpack_from(payload)
         times = TrueTimes(size, largest, largest_offset, first, payload[_head.size :])
-        known = decode_index(b"", times.entries, 0)
+        known = SegmentIndex.decode(b"", times.entries, 0)
     except (StorageFailed, struct_error):
         return  # a hint, as the indexes are: the headers stay what there is
     if known is None or times.size_bytes != segment.written_position:

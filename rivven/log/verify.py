@@ -13,15 +13,21 @@ from dataclasses import dataclass, field
 
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
-from rivven.log.checkpoint import CHECKPOINT_MAGIC, CHECKPOINT_NAME, CHECKPOINT_VERSION, load_table
+from rivven.log.checkpoint import (
+    CHECKPOINT_MAGIC,
+    CHECKPOINT_NAME,
+    CHECKPOINT_VERSION,
+    ENDS_NAME,
+    load_or_begin,
+    load_table,
+)
 from rivven.log.compaction_swap import CHECKPOINT_NAME as COMPACTION_NAME
-from rivven.log.durable_ends import ENDS_NAME, load_or_begin
 from rivven.log.epoch_file import EPOCHS_NAME
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, decode_epochs
 from rivven.log.files import Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import lock_directory
-from rivven.log.index import SegmentIndex, decode_index
+from rivven.log.index import SegmentIndex
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, PartitionNotes
 from rivven.log.producer_snapshots import snapshot_offsets
 from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
@@ -206,7 +212,7 @@ class _Partition:
         time_path = segment_path(self._directory, base, "timeindex")
         if not (self._files.exists(index_path) and self._files.exists(time_path)):
             return  # the active segment has none until it is full or the broker stops
-        index = decode_index(self._read(index_path), self._read(time_path), size)
+        index = SegmentIndex.decode(self._read(index_path), self._read(time_path), size)
         if index is None:
             self._report.add(index_path, None, "is not the index of a segment of this size")
             return

@@ -14,8 +14,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from rivven.log.threads import LoopThreads, Worker
-from rivven.log.waiting import on_worker
+from rivven.log.threads import LoopThreads, Worker, on_worker
 from rivven.log.worker_jobs import (
     FRAME_BYTES_MAX,
     JOBS,
@@ -43,7 +42,15 @@ JOB_SECONDS_MAX = 60.0
 OPENER_THREADS = 2
 """A large batch does not wait for another producer's, and the loop still gets its share of two cores."""
 
-_KEPT_ENVIRONMENT = ("PATH", "LD_LIBRARY_PATH", "TMPDIR", "LANG", "LC_ALL")
+_KEPT_ENVIRONMENT = (
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "TMPDIR",
+    "LANG",
+    "LC_ALL",
+    "PYTHONDONTWRITEBYTECODE",
+    "PYTHONPYCACHEPREFIX",
+)
 """Everything else stays out of the worker: the broker's environment may hold secrets."""
 
 

@@ -24,8 +24,7 @@ from functools import partial
 
 from rivven.log.committer import NOTHING, Committer, SyncPlan
 from rivven.log.descriptors import patiently
-from rivven.log.files import File, Files
-from rivven.log.free_space import NO_SPACE
+from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.reserve import Ahead
 from rivven.log.sealing import FrameRefused
 from rivven.log.threads import Threads

@@ -1,7 +1,7 @@
 """One partition as the API layer sees it: the log, its high watermark, who waits for it, and append order.
 
-With a single replica the high watermark is what the log calls acknowledgeable: its durable end, or its
-written end when the topic relaxes `flush.*` (architecture 2.3). It never moves back while the log is online.
+The high watermark follows a rule that is handed in, and the partition hands it on to the log. It never moves
+back while the log is online.
 `min.insync.replicas` asks for no more replicas than are assigned (not: than are alive), so the only one is
 enough.
 """
@@ -14,28 +14,31 @@ from collections.abc import Callable
 from uuid import UUID
 
 from rivven.errors import PartitionDeleted, RivvenError, StorageFailed
-from rivven.log.partition_log import Appended, PartitionLog, ReadResult
+from rivven.log.partition_log import PartitionLog
+from rivven.log.reading import ReadResult
+from rivven.log.store import LogStore
+from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.replication.waiting import Committed, CommitWaiters, FetchWaiter
 
 
-class Turn:
+class AppendSlot:
     """A place in a partition's append order, held while a batch is opened or recompressed off the loop."""
 
-    __slots__ = ("_action", "_partition")
+    __slots__ = ("_queue", "action")
 
-    def __init__(self, partition: Partition) -> None:
-        self._partition = partition
-        self._action: Callable[[], None] | None = None
+    def __init__(self, queue: deque[AppendSlot]) -> None:
+        self._queue = queue
+        self.action: Callable[[], None] | None = None
+        queue.append(self)
 
     def run(self, action: Callable[[], None]) -> None:
-        """The off-loop work ended: run `action` (append or report) when everyone before has run."""
-        self._action = action
-        self._partition._drain_turns()
-
-    @property
-    def action(self) -> Callable[[], None] | None:
-        return self._action
+        """Run `action`, which appends or reports an error, as soon as all earlier slots have run."""
+        self.action = action
+        queue = self._queue
+        while queue and (ready := queue[0].action) is not None:
+            queue.popleft()
+            ready()
 
 
 class Partition:
@@ -44,7 +47,8 @@ class Partition:
     __slots__ = (
         "_commit_waiters",
         "_fetch_waiters",
-        "_turns",
+        "_replicated_end",
+        "_slots",
         "deleted",
         "high_watermark",
         "index",
@@ -54,18 +58,28 @@ class Partition:
         "topic_name",
     )
 
-    def __init__(self, topic_name: str, topic_id: UUID, index: int, log: PartitionLog) -> None:
+    def __init__(
+        self,
+        topic_name: str,
+        topic_id: UUID,
+        index: int,
+        log: PartitionLog,
+        replicated_end: Callable[[LogStore], int],
+    ) -> None:
+        """`replicated_end` says up to which offset all replicas that count have the log."""
         self.topic_name = topic_name
         self.topic_id = topic_id
         self.index = index
         self.log = log
-        self.high_watermark: int = log.acknowledgeable_end
+        self._replicated_end = replicated_end
+        self.high_watermark = replicated_end(log)
+        log.high_watermark = lambda: self.high_watermark
         self.deleted = False
         self.offline_listener: Callable[[], None] | None = None
         """Called once when the log goes offline: what was said of this partition is stale."""
         self._commit_waiters: CommitWaiters | None = None
         self._fetch_waiters: set[FetchWaiter] | None = None
-        self._turns: deque[Turn] | None = None
+        self._slots: deque[AppendSlot] | None = None
         log.progress_listener = self._progressed
         log.failure_listener = self._taken_back
 
@@ -102,37 +116,26 @@ class Partition:
     def append(
         self, batch: memoryview, header: BatchHeader, now_ms: int, *, internal: bool = False
     ) -> Appended:
-        """Append one validated batch now; see `PartitionLog.append` for what it raises."""
-        return self.log.append(batch, header, now_ms, internal=internal)
+        """Append one validated batch now; see `LogWriter.append` for what it raises."""
+        return self.log.writer.append(batch, header, now_ms, internal=internal)
 
     @property
-    def has_turns(self) -> bool:
+    def has_slots(self) -> bool:
         """Whether somebody holds a place in the append order."""
-        return bool(self._turns)
+        return bool(self._slots)
 
-    def in_turn(self, action: Callable[[], None]) -> None:
+    def in_order(self, action: Callable[[], None]) -> None:
         """Run an append now, or after those whose batches are still being opened."""
-        if not self._turns:
+        if self._slots:
+            AppendSlot(self._slots).run(action)
+        else:
             action()
-            return
-        turn = Turn(self)
-        self._turns.append(turn)
-        turn.run(action)
 
-    def take_turn(self) -> Turn:
+    def reserve_slot(self) -> AppendSlot:
         """Hold a place in the append order for a batch that needs off-loop work first."""
-        if self._turns is None:
-            self._turns = deque()
-        turn = Turn(self)
-        self._turns.append(turn)
-        return turn
-
-    def _drain_turns(self) -> None:
-        turns = self._turns
-        while turns and turns[0].action is not None:
-            action = turns.popleft().action
-            assert action is not None
-            action()
+        if self._slots is None:
+            self._slots = deque()
+        return AppendSlot(self._slots)
 
     # -- waiting ---------------------------------------------------------------------------------------------
 
@@ -170,8 +173,8 @@ class Partition:
             self._commit_waiters.fail(PartitionDeleted())
         self._wake_fetches()
 
-    def _progressed(self, log: PartitionLog) -> None:
-        end = log.acknowledgeable_end
+    def _progressed(self, log: LogStore) -> None:
+        end = self._replicated_end(log)
         moved = end > self.high_watermark
         if moved:
             self.high_watermark = end
@@ -184,7 +187,7 @@ class Partition:
         if moved or not log.online:
             self._wake_fetches()
 
-    def _taken_back(self, _log: PartitionLog, from_offset: int, error: RivvenError) -> None:
+    def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
         """Appends that had returned could not be written: their offsets will be given to others."""
         if self._commit_waiters:
             self._commit_waiters.fail(error, from_offset)
@@ -218,4 +221,4 @@ class Partition:
 
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         """Committed batches from `offset`, cold reads allowed."""
-        return await self.log.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)
+        return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)

@@ -15,6 +15,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import RivvenError
 from rivven.log.directory import LogDirectory
 from rivven.log.sealing import SegmentKeys
+from rivven.log.store import LogStore
 from rivven.metadata.topic_settings import running_config
 from rivven.replication.partition import Partition
 
@@ -54,6 +55,11 @@ class TopicKeys(SegmentKeys, Protocol):
     async def forget(self, topic_id: UUID) -> None:
         """Destroy the keys of a deleted topic. Raises RivvenError."""
         ...
+
+
+def _single_replica_end(log: LogStore) -> int:
+    """With one replica, records are committed as soon as its own disk has them."""
+    return log.acknowledgeable_end
 
 
 class _HostedTopic:
@@ -179,7 +185,7 @@ class Replicas:
             await self._directory.open_partitions(topic.topic_id, missing, config),
             strict=True,
         ):
-            partition = Partition(topic.name, topic.topic_id, index, log)
+            partition = Partition(topic.name, topic.topic_id, index, log, _single_replica_end)
             partition.offline_listener = self._changed
             hosted.partitions.append(partition)
         hosted.version = topic.version

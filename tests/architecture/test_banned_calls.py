@@ -222,7 +222,6 @@ BROAD_CLAUSES = {
     "rivven.file_events": "whatever ends the events, files are polled instead",
     "rivven.log.committer": "a job's failure is the job's, not the thread's",
     "rivven.log.threads": "the outermost frame of an I/O thread",
-    "rivven.log.waiting": "hands the error to who waits for it",
     "rivven.log.worker": "the outermost frame of a worker process",
     "rivven.security.authn.jwks": "a fetch that failed in whatever way must not end the refreshing of keys",
     "rivven.security.keys.loader": "what an installed provider raises may hold secrets in its text",

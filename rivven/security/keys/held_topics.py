@@ -26,8 +26,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.log.sealed_traces import Traces
-from rivven.log.threads import Threads
-from rivven.log.waiting import on_worker
+from rivven.log.threads import Threads, on_worker
 from rivven.security.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
 from rivven.security.keys.topic_ring import Entropy, TopicRing, decode_ring, new_ring
 from rivven.tasks import Tasks

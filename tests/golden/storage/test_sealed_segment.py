@@ -143,5 +143,5 @@ def test_a_broker_recovers_and_serves_it(path: Path) -> None:
         assert [batch.hex() for batch in b.read_all(log)] == fields["batches"]
         producer = log.usable().producers.get(7)
         assert producer is not None and producer.batches[-1].last_sequence == 6
-        found = b.run(log.offset_for_timestamp(1_700_000_000_001, 4))
+        found = b.run(log.reader.offset_for_timestamp(1_700_000_000_001, 4))
         assert found is not None and found[:2] == (2, 1_700_000_000_001)

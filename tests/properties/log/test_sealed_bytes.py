@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import RivvenError
 from rivven.log.dump import dump_segment
-from rivven.log.reading import Wanted
+from rivven.log.reading import ReadRequest
 from rivven.log.scanning import BatchDamaged
 from rivven.log.sealed_reading import read_frames
 from rivven.log.sealing import (
@@ -90,7 +90,7 @@ def test_reading_ends_in_batches_or_in_damage(changes: Edits, length: int, offse
     def read(size: int, position: int) -> memoryview:
         return content[position : position + size]
 
-    wanted = Wanted(offset, limit, 4, True)
+    wanted = ReadRequest(offset, limit, 4, True)
     try:
         found = read_frames(
             read, SEGMENT_HEADER_BYTES, len(content), wanted, 1 << 20, 100, SEAL, passed_max=1 << 20

@@ -138,7 +138,7 @@ class Life:
                 self.prepare()
                 self.broker.log.update_config(SEALED if site.encrypted else PLAIN)
             case 1:
-                self.broker.log.roll(self.broker.clock.ms)
+                self.broker.log.writer.roll(self.broker.clock.ms)
             case 2:
                 self.run(SealedSurvey(lambda: [self.broker.log], self.keys).look())
             case 3 if site.encrypted:

@@ -14,15 +14,14 @@ from typing import Any
 import pytest
 
 from rivven.errors import RivvenError
-from rivven.log import opening
 from rivven.log.checking import LogChecker
 from rivven.log.checking_jobs import check_batches
-from rivven.log.checkpoint import CHECKPOINT_NAME
-from rivven.log.durable_ends import ENDS_NAME, load_or_begin
+from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME, load_or_begin
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.scanning import next_whole
 from rivven.log.sealing import SEGMENT_MAGIC
+from rivven.log.store import LogStore
 from rivven.testing.files import CrashFiles
 from tests.simulation.log.world import ROOT, TOPIC, World
 
@@ -174,7 +173,7 @@ def _without_note(plan_of: Callable[..., Any]) -> Callable[..., Any]:
 def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A simulation that passes whatever the code does would prove nothing."""
     if rule == "durable ends":
-        monkeypatch.setattr("rivven.log.directory.plan_of", _without_note(opening.plan_of))
+        monkeypatch.setattr(LogStore, "open_plan", _without_note(LogStore.open_plan))
     else:
         monkeypatch.setattr(PartitionNotes, "explains", lambda *_: True)
     with pytest.raises(AssertionError):

@@ -12,14 +12,16 @@ from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
+from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
-from rivven.log.host import LogLimits
 from rivven.log.partition_log import PartitionLog
+from rivven.log.retention import delete_records_before
 from rivven.log.verify import verify
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
+from tests.unit.log.harness import only_replica
 
 T = TypeVar("T")
 TOPIC = UUID("0a0b0c0d-0000-4000-8000-000000000001")
@@ -123,7 +125,7 @@ class World:
         self._choose_sealing()
         was_clean = self.directory.was_clean
         opening = self.directory.open_partitions(TOPIC, range(self.partitions), self.config)
-        self.logs = self.run(opening)
+        self.logs = [only_replica(log) for log in self.run(opening)]
         for number, log in enumerate(self.logs):
             self._check(number, log, was_clean)
             log.progress_listener = lambda log, number=number: self._progressed(number, log)
@@ -199,7 +201,7 @@ class World:
         view = memoryview(batch)
         ledger.attempts.setdefault(log.log_end_offset, []).append(bytes(batch))
         try:
-            appended = log.append(view, parse_header(view), self.clock.ms)
+            appended = log.writer.append(view, parse_header(view), self.clock.ms)
         except RivvenError as error:
             assert error.code == ErrorCode.KAFKA_STORAGE_ERROR, error
             return
@@ -226,7 +228,7 @@ class World:
         offset = self.random.randint(log.log_start_offset, log.acknowledgeable_end)
         ledger.start_requested = max(ledger.start_requested, offset)
         try:
-            start = self.run(log.delete_records_before(offset))
+            start = self.run(delete_records_before(log, offset))
         except RivvenError:
             return
         assert start >= offset
@@ -321,8 +323,8 @@ class World:
             if later:
                 offset = max(later[0][0], log.log_start_offset)
                 expected = offset, later[0][1], log.epoch_for_offset(offset)
-            assert self.run(log.offset_for_timestamp(target, log.acknowledgeable_end)) == expected
-        latest = self.run(log.max_timestamp(log.acknowledgeable_end))
+            assert self.run(log.reader.offset_for_timestamp(target, log.acknowledgeable_end)) == expected
+        latest = self.run(log.reader.max_timestamp(log.acknowledgeable_end))
         assert (latest is None) == (not times)
         assert latest is None or latest[1] == max(times.values())
 
@@ -333,9 +335,9 @@ class World:
         end = log.acknowledgeable_end
         while offset < end:
             max_bytes = self.random.choice((1, 500, 100_000))
-            result = log.read(offset, max_bytes, end, at_least_one=True)
+            result = log.reader.read(offset, max_bytes, end, at_least_one=True)
             if result is None or self.random.random() < 0.1:
-                result = self.run(log.read_cold(offset, max_bytes, end, at_least_one=True))
+                result = self.run(log.reader.read_cold(offset, max_bytes, end, at_least_one=True))
             assert result.next_offset > offset, f"nothing at {offset}, the log ends at {end}"
             data = b"".join(bytes(buffer) for buffer in result.buffers)
             assert len(data) == result.size
@@ -358,7 +360,7 @@ class World:
                 latest[header.producer_id] = (header.last_sequence + 1, base)
         for producer_id, (following, base) in latest.items():
             copy = memoryview(bytearray(found[base]))
-            repeated = log.append(copy, parse_header(copy), self.clock.ms)
+            repeated = log.writer.append(copy, parse_header(copy), self.clock.ms)
             assert repeated.duplicate and repeated.base_offset == base
             entry = log.usable().producers.get(producer_id)
             assert entry is not None and entry.batches[-1].last_sequence + 1 == following

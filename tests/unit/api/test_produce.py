@@ -127,7 +127,7 @@ async def test_what_is_acknowledged_has_its_true_time_and_order(produced: Produc
             break
         await asyncio.sleep(0.005)
     partition = produced.plane.replicas.partitions_of("t")[0]
-    found = partition.log.read(0, 1 << 20, partition.high_watermark, at_least_one=True)
+    found = partition.log.reader.read(0, 1 << 20, partition.high_watermark, at_least_one=True)
     assert found is not None
     stored = b"".join(found.buffers)
     headers = [header for _, header in iterate_batches(stored)]

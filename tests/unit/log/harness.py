@@ -9,12 +9,13 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.log.checkpoint import ENDS_NAME, Noted, load_or_begin
+from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
-from rivven.log.durable_ends import ENDS_NAME, Noted, load_or_begin
-from rivven.log.host import LogLimits
-from rivven.log.partition_log import Appended, PartitionLog
+from rivven.log.partition_log import PartitionLog
 from rivven.log.reserve import DiskReserve
 from rivven.log.sealing import SegmentKeys
+from rivven.log.writer import Appended
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
@@ -70,6 +71,12 @@ def noted_up_to(files: CrashFiles, end: int, partition: int = 0) -> CrashFiles:
     return files
 
 
+def only_replica(log: PartitionLog) -> PartitionLog:
+    """Hand in the high watermark of a single node."""
+    log.high_watermark = lambda: log.acknowledgeable_end
+    return log
+
+
 class Broker:
     """What a process has: a directory on `files`, which outlives it."""
 
@@ -108,7 +115,7 @@ class Broker:
         return self._log
 
     def open(self, partition: int, topic_id: UUID = TOPIC) -> PartitionLog:
-        return self.run(self.directory.open_partition(topic_id, partition, self.config))
+        return only_replica(self.run(self.directory.open_partition(topic_id, partition, self.config)))
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Drive loop and threads until the coroutine ends."""
@@ -122,7 +129,7 @@ class Broker:
 
     def append(self, batch: memoryview, log: PartitionLog | None = None, **kwargs: Any) -> Appended:
         log = self.log if log is None else log
-        return log.append(batch, parse_header(batch), self.clock.ms, **kwargs)
+        return log.writer.append(batch, parse_header(batch), self.clock.ms, **kwargs)
 
     def commit(self, *batches: memoryview) -> list[Appended]:
         """Append and make durable."""
@@ -140,7 +147,7 @@ class Broker:
         offset = log.log_start_offset
         while offset < log.acknowledgeable_end:
             end = log.acknowledgeable_end
-            result = self.run(log.read_cold(offset, 1 << 20, end, at_least_one=True))
+            result = self.run(log.reader.read_cold(offset, 1 << 20, end, at_least_one=True))
             assert result.next_offset > offset
             data = b"".join(bytes(buffer) for buffer in result.buffers)
             found += [data[at : at + header.size_bytes] for at, header in iterate_batches(data)]

@@ -9,8 +9,8 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log import write_queue
-from rivven.log.host import LogLimits
+from rivven.log import writer
+from rivven.log.context import LogLimits
 from rivven.log.sealing import FRAME_OVERHEAD_BYTES, SEALS_MAX, SEGMENT_HEADER_BYTES, parse_segment_header
 from rivven.records.batch import HEADER_BYTES
 from rivven.testing.files import CrashFiles, Fault
@@ -122,7 +122,7 @@ def test_a_broker_that_lost_its_keys_answers_a_storage_error_and_stays_online() 
                 b.read_all()
             assert caught.value.code == ErrorCode.KAFKA_STORAGE_ERROR
             with pytest.raises(RivvenError):
-                b.run(b.log.offset_for_timestamp(0, 1))
+                b.run(b.log.reader.offset_for_timestamp(0, 1))
             refused(b)
             assert b.log.online
             files = b.stop()
@@ -142,7 +142,7 @@ def test_nothing_is_added_behind_what_an_older_key_store_cannot_open() -> None:
     keys.forget_newest(TOPIC)
     with broker(files, config=SEALED, keys=keys) as b:
         assert "not known" in refused(b)
-        b.log.roll(0)
+        b.log.writer.roll(0)
         b.settle()
         b.commit(batch_of(b"2"))
         assert [key_of(b.files, name) for name in logs(b.files)] == [newer, older]
@@ -199,7 +199,7 @@ def test_switched_on_and_off_the_kinds_are_mixed_and_all_is_read() -> None:
             sent.append(bytes(batch))
             assert b.read_all() == sent
             for offset in range(len(sent)):
-                found = b.run(b.log.read_cold(offset, 1, b.log.durable_end, at_least_one=True))
+                found = b.run(b.log.reader.read_cold(offset, 1, b.log.durable_end, at_least_one=True))
                 assert b"".join(found.buffers) == sent[offset]
             files = b.stop()
     assert files is not None
@@ -297,7 +297,7 @@ SEALED_BYTES = len(batch_of(SEALED_BATCH)) + FRAME_OVERHEAD_BYTES
 def test_what_waits_for_the_thread_is_sealed_as_far_as_there_is_room(
     room: int, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_queue, "SEALED_AHEAD_BYTES_MAX", room * SEALED_BYTES)
+    monkeypatch.setattr(writer, "SEALED_AHEAD_BYTES_MAX", room * SEALED_BYTES)
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys, limits=replace(LIMITS, thread_write_bytes=1)) as b:
         b.commit(batch_of(SEALED_BATCH))  # the segment's header is written with it
@@ -307,11 +307,11 @@ def test_what_waits_for_the_thread_is_sealed_as_far_as_there_is_room(
         for _ in range(4):
             b.append(batch_of(SEALED_BATCH))  # one is under way, three wait for it
         b.append(batch_of(SEALED_BATCH), other)
-        assert b.log.host.sealed_ahead_bytes == min(room, 2) * SEALED_BYTES
+        assert b.log.context.sealed_ahead_bytes == min(room, 2) * SEALED_BYTES
         if fails:
             b.files.faults.append(Fault("write", errno.ENOSPC, path=".log", written=5))
         b.settle()
-        assert b.log.host.sealed_ahead_bytes == 0
+        assert b.log.context.sealed_ahead_bytes == 0
         assert b.log.log_end_offset == (1 if fails else 5)
         b.commit(batch_of(SEALED_BATCH))
         assert len(b.read_all()) == b.log.log_end_offset == (2 if fails else 6)

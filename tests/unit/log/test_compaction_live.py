@@ -22,6 +22,7 @@ from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.log.harness import only_replica
 from tests.unit.log.reencryption_keys import ReencryptionTestKeys
 
 TOPIC = UUID(int=7)
@@ -34,7 +35,7 @@ KEYS = 40
 @pytest.fixture(autouse=True)
 def _frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only what a saved recovery point covers may be compacted; do not wait ten seconds for it."""
-    monkeypatch.setattr("rivven.log.checkpoint_keeper.CHECKPOINT_SECONDS", 0.02)
+    monkeypatch.setattr("rivven.log.checkpoint.CHECKPOINT_SECONDS", 0.02)
 
 
 def opened(path: Path, keys: StaticSegmentKeys) -> LogDirectory:
@@ -77,7 +78,7 @@ class Writer:
             self.state[key] = value
         batch = build_batch(records, producer_id=9, producer_epoch=0, base_sequence=self.sequence)
         self.last_batch = bytes(batch)
-        self.log.append(memoryview(batch), parse_header(batch), 1000 + step)
+        self.log.writer.append(memoryview(batch), parse_header(batch), 1000 + step)
         self.sequence += 10
 
 
@@ -88,7 +89,7 @@ async def read_all(log: PartitionLog) -> list[Record]:
     for _ in range(10_000):
         if offset >= end:
             break
-        result = await log.read_cold(offset, 8000, end, at_least_one=True)
+        result = await log.reader.read_cold(offset, 8000, end, at_least_one=True)
         content = b"".join(bytes(buffer) for buffer in result.buffers)
         for position, header in iterate_batches(content):
             records += [r for r in read_records(content, position, header) if r.offset >= offset]
@@ -114,7 +115,7 @@ async def until(condition: Callable[[], object]) -> None:
 async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, encrypted: bool) -> None:
     keys, config = StaticSegmentKeys(), replace(CONFIG, encryption_enabled=encrypted)
     directory, pool = opened(private_path / "data", keys), WorkerPool()
-    log = await directory.open_partition(TOPIC, 0, config)
+    log = only_replica(await directory.open_partition(TOPIC, 0, config))
     writer = Writer(log)
     compactor = compactor_of(directory, pool, keys)
     task = asyncio.create_task(compactor.run())
@@ -137,11 +138,11 @@ async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, 
     assert (b"value-399" in stored) is not encrypted
 
     directory = opened(private_path / "data", keys)
-    log = await directory.open_partition(TOPIC, 0, config)
+    log = only_replica(await directory.open_partition(TOPIC, 0, config))
     assert log.log_end_offset == end == 4000
     assert state_of(await read_all(log)) == writer.state
     again = bytearray(writer.last_batch)
-    appended = log.append(memoryview(again), parse_header(again), 5000)
+    appended = log.writer.append(memoryview(again), parse_header(again), 5000)
     assert appended.duplicate
     assert appended.base_offset == 3990
     await directory.close()
@@ -156,7 +157,9 @@ async def test_re_encryption_and_compaction_take_turns(
     monkeypatch.setattr("rivven.log.reencryption.ROUND_SECONDS", 0.02)
     keys, claims = ReencryptionTestKeys(), set[PartitionKey]()
     directory, pool = opened(private_path / "data", keys), WorkerPool()
-    log = await directory.open_partition(TOPIC, 0, replace(CONFIG, encryption_enabled=encrypted))
+    log = only_replica(
+        await directory.open_partition(TOPIC, 0, replace(CONFIG, encryption_enabled=encrypted))
+    )
     writer = Writer(log)
     for step in range(200):
         writer.append(step)
@@ -193,7 +196,7 @@ async def test_re_encryption_and_compaction_take_turns(
 async def test_a_deleted_partition_ends_its_compaction_quietly(private_path: Path) -> None:
     keys = StaticSegmentKeys()
     directory, pool = opened(private_path / "data", keys), WorkerPool()
-    log = await directory.open_partition(TOPIC, 0, CONFIG)
+    log = only_replica(await directory.open_partition(TOPIC, 0, CONFIG))
     writer = Writer(log)
     for step in range(100):
         writer.append(step)

@@ -11,8 +11,8 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
+from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
-from rivven.log.host import LogLimits
 from rivven.log.identity import (
     DirectoryLocked,
     DirectoryNotPermitted,
@@ -21,6 +21,7 @@ from rivven.log.identity import (
     DirectoryTooNew,
 )
 from rivven.log.reading import ReadResult
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.verify import verify
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.threads import StepThreads
@@ -201,7 +202,7 @@ def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_
     limits = replace(LIMITS, thread_write_bytes=300)  # three batches go to the writer thread
     with broker(config=config, limits=limits) as b:
         b.settle()
-        before, pins = b.files.open_files, b.log.host.pins.left
+        before, pins = b.files.open_files, b.log.context.pins.left
         for _ in range(4):
             b.append(batch_of(b"x" * 100))
             if not at_once:
@@ -209,11 +210,11 @@ def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_
         if not at_once:
             assert len(b.read_all()) == 4
             assert b.files.open_files >= before + 4
-            assert len(b.log.host.cache) == 4, "the control: they are kept open"
+            assert len(b.log.context.cache) == 4, "the control: they are kept open"
         b.run(b.directory.delete_partition(TOPIC, 0))
         b.settle()
         assert b.files.open_files == before
-        assert b.log.host.pins.left == pins
+        assert b.log.context.pins.left == pins
         assert b.directory.online
         b.threads.advance(120)
         assert b.files.open_files == before
@@ -227,7 +228,7 @@ def test_who_still_reads_a_deleted_partition_leaves_nothing_open() -> None:
         log = b.log
         log.usable()
         before = b.files.open_files
-        task = b.loop.create_task(log.read_cold(0, 1 << 20, 3, at_least_one=True))
+        task = b.loop.create_task(log.reader.read_cold(0, 1 << 20, 3, at_least_one=True))
         b.loop.run_until_complete(asyncio.sleep(0))  # a thread has it before the rename
         b.run(b.directory.delete_partition(TOPIC, 0))
         b.settle()
@@ -328,9 +329,9 @@ def test_the_oldest_timestamp_survives_so_that_retention_need_not_open_idle_logs
         files = b.stop()
     with broker(files=files, config=config) as b:
         now = b.clock.now_ms()
-        assert b.run(b.log.delete_expired(now + 1000)) == 0
+        assert b.run(delete_expired(b.log, now + 1000)) == 0
         assert b.log.loaded is None
-        assert b.run(b.log.delete_expired(now + 1001)) > 0
+        assert b.run(delete_expired(b.log, now + 1001)) > 0
 
 
 def test_a_closed_directory_gives_its_lock_back() -> None:
@@ -348,7 +349,7 @@ def test_a_saved_recovery_point_is_the_one_in_the_file() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         b.append(batch_of(b"b"))
-        b.run(b.log.delete_records_before(0))
+        b.run(delete_records_before(b.log, 0))
         entry = b.directory._keeper.table.get((TOPIC, 0))
         assert entry is not None
         assert b.log.durable_end == 2

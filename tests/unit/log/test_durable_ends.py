@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from rivven.log.durable_ends import ENDS_NAME, ENTRY_BYTES, UNKNOWN_END, Noted, load_or_begin
+from rivven.log.checkpoint import END_ENTRY_BYTES, ENDS_NAME, UNKNOWN_END, Noted, load_or_begin
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import DirectoryRefused, DirectoryTooNew
 from rivven.testing.files import Fault
@@ -63,7 +63,7 @@ def test_places_are_used_again_and_torn_entries_are_nobodys() -> None:
         b.settle()
         files = b.files
         size = files.size(PATH)
-        assert size == 2 * ENTRY_BYTES, "the header and one entry"
+        assert size == 2 * END_ENTRY_BYTES, "the header and one entry"
         ends = load_or_begin(files, PATH, ())
         assert ends.keys() == [(TOPIC, 1)]
         content = bytearray(files.content(PATH))

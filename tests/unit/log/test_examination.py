@@ -6,7 +6,7 @@ import pytest
 
 from rivven.errors import CorruptMessage
 from rivven.log.examination import UNREADABLE_LISTED_MAX, examine
-from rivven.log.index import decode_index
+from rivven.log.index import SegmentIndex
 from rivven.log.rewriting import Source
 from rivven.log.true_times import times_path
 from rivven.records.batch import parse_header, patch_max_timestamp, patch_offset_and_epoch, seal_batch
@@ -38,7 +38,7 @@ def test_true_times_are_kept_only_where_headers_name_others() -> None:
     assert not files.exists(times_path(PATH))
     assert examine(files, source, 0, keep=True) == (True, 0, ())
     content = files.content(times_path(PATH))
-    index = decode_index(b"", content[12 + 32 : -4], 0)
+    index = SegmentIndex.decode(b"", content[12 + 32 : -4], 0)
     assert index is not None
     assert index.last_time() == (NOW + 4, 4)
 

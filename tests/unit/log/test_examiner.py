@@ -12,6 +12,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.log.examination import examine
 from rivven.log.examiner import EXAMINATION_NAME, Examiner, load_examination
 from rivven.log.partition_notes import GivenUp, PartitionNotes
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.rewriting import Source
 from rivven.log.true_times import times_path
 from rivven.records.batch import parse_header, patch_max_timestamp, seal_batch
@@ -79,10 +80,10 @@ def test_retention_and_lookups_go_by_the_records(claimed: int) -> None:
     with broker(files, config=SMALL) as made:
         for number in range(0, 40, 7):
             at = NOW - 3 * DAY + number * 1000
-            assert made.run(made.log.offset_for_timestamp(at, 80)) == (2 * number, at, 0)
-        assert made.run(made.log.offset_for_timestamp(NOW, 80)) is None
-        assert made.run(made.log.max_timestamp(80)) == (79, NOW - 3 * DAY + 39_001, 0)
-        made.run(made.log.delete_expired(NOW))
+            assert made.run(made.log.reader.offset_for_timestamp(at, 80)) == (2 * number, at, 0)
+        assert made.run(made.log.reader.offset_for_timestamp(NOW, 80)) is None
+        assert made.run(made.log.reader.max_timestamp(80)) == (79, NOW - 3 * DAY + 39_001, 0)
+        made.run(delete_expired(made.log, NOW))
         assert made.log.log_start_offset == 80
         made.settle()
         made.clock.ms += 100 * DAY
@@ -134,7 +135,7 @@ def test_a_batch_that_nobody_can_read_is_named(caplog: pytest.LogCaptureFixture)
         assert examiner.unreadable() == 0
         loaded.notes = PartitionNotes()
         assert examiner.unreadable() == 1
-        made.run(made.log.delete_records_before(3))
+        made.run(delete_records_before(made.log, 3))
         assert examiner.unreadable() == 0
 
 
@@ -147,7 +148,7 @@ def test_sealed_segments_are_examined_with_their_keys() -> None:
         made.run(examiner.run())
         assert not examiner.waits(made.log)
         assert made.files.exists(times_path(made.log.segments_view()[0].path))
-        made.run(made.log.delete_expired(NOW))
+        made.run(delete_expired(made.log, NOW))
         assert made.log.log_start_offset == 1
 
 

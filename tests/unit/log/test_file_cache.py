@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from rivven.log.file_cache import FileCache, FileRef
+from rivven.log.files import FileCache, FileRef
 from rivven.testing.files import CrashFiles, Fault
 
 

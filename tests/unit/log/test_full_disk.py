@@ -9,7 +9,8 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
-from rivven.log.checkpoint_keeper import CHECKPOINT_SECONDS
+from rivven.log.checkpoint import CHECKPOINT_SECONDS
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.testing.files import Fault
 from tests.unit.log.harness import DIRECTORY, NOW, Broker, batch_of, broker
 from tests.unit.log.test_replacing import _prepare
@@ -65,9 +66,9 @@ def test_records_whose_deletion_is_not_saved_stay_on_the_disk() -> None:
         before = _segments(b)
         _full(b)
         with pytest.raises(StorageFailed, match="full"):
-            b.run(b.log.delete_records_before(6))
+            b.run(delete_records_before(b.log, 6))
         with pytest.raises(StorageFailed, match="full"):
-            b.run(b.log.delete_expired(NOW))
+            b.run(delete_expired(b.log, NOW))
         b.threads.advance(1)
         assert _segments(b) == before
         b.files.faults.clear()
@@ -83,9 +84,9 @@ def test_they_go_once_there_is_room() -> None:
         before = _segments(b)
         _full(b)
         with pytest.raises(StorageFailed):
-            b.run(b.log.delete_records_before(6))
+            b.run(delete_records_before(b.log, 6))
         b.files.faults.clear()
-        assert b.run(b.log.delete_expired(NOW)) > 0
+        assert b.run(delete_expired(b.log, NOW)) > 0
         b.threads.advance(1)
         assert len(_segments(b)) < len(before)
         files = b.stop(clean=False)

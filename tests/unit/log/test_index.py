@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from rivven.log.index import SegmentIndex, decode_index
+from rivven.log.index import SegmentIndex
 
 
 def _index() -> SegmentIndex:
@@ -19,7 +19,7 @@ def test_the_files_are_kafkas() -> None:
 
 
 def test_what_was_written_is_read() -> None:
-    index = decode_index(_index().encode_offsets(), _index().encode_times(), 2000)
+    index = SegmentIndex.decode(_index().encode_offsets(), _index().encode_times(), 2000)
     assert index is not None
     assert index.entries == _index().entries and index.time_entries == _index().time_entries
 
@@ -57,9 +57,9 @@ def test_cutting_forgets_what_lies_behind() -> None:
 
 def test_what_cannot_be_an_index_is_refused() -> None:
     good, times = _index().encode_offsets(), _index().encode_times()
-    assert decode_index(good[:-1], times, 2000) is None
-    assert decode_index(good, times[:-1], 2000) is None
-    assert decode_index(good, times, 1500) is None, "beyond the segment"
-    assert decode_index(good[8:] + good[:8], times, 2000) is None, "not ascending"
-    assert decode_index(good, times[12:] + times[:12], 2000) is None
-    assert decode_index(bytes(16), b"", 2000) is None
+    assert SegmentIndex.decode(good[:-1], times, 2000) is None
+    assert SegmentIndex.decode(good, times[:-1], 2000) is None
+    assert SegmentIndex.decode(good, times, 1500) is None, "beyond the segment"
+    assert SegmentIndex.decode(good[8:] + good[:8], times, 2000) is None, "not ascending"
+    assert SegmentIndex.decode(good, times[12:] + times[:12], 2000) is None
+    assert SegmentIndex.decode(bytes(16), b"", 2000) is None

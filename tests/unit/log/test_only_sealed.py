@@ -18,6 +18,7 @@ from rivven.log.compactor import Workers
 from rivven.log.only_sealed import LOOK_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.reencryption import Reencryptor
 from rivven.log.reencryption_jobs import copy_part
+from rivven.log.retention import delete_expired
 from rivven.log.rewriting import Source, Target
 from rivven.log.rewriting_keys import source_fields
 from rivven.log.segment import UNREAD, segment_path
@@ -62,7 +63,7 @@ def disk(keys: ReencryptionTestKeys) -> CrashFiles:
         for log in (b.open(0), b.open(1)):
             for value in (b"0", b"1", b"2", b"3"):
                 if value == b"2":
-                    log.roll(b.clock.ms)
+                    log.writer.roll(b.clock.ms)
                 b.append(batch_of(value), log)
                 b.settle()
         return b.stop()
@@ -161,7 +162,7 @@ def test_a_commit_round_that_began_before_is_not_enough(
     loaded.directory_dirty = True
 
     async def mark(topic_id: UUID) -> bool:
-        states.append((loaded.directory_dirty, loaded.syncing))
+        states.append((loaded.directory_dirty, log.writer.syncing))
         return False
 
     keys.mark_only_sealed = mark  # type: ignore[method-assign]
@@ -195,7 +196,7 @@ def test_a_plain_segment_that_retention_deleted_is_none_any_more(keys: Reencrypt
         survey(b, keys)
         assert not keys.marked
         b.clock.ms += 50_000
-        b.run(b.log.delete_expired(b.clock.ms))
+        b.run(delete_expired(b.log, b.clock.ms))
         survey(b, keys)
         assert keys.marked and len(b.read_all()) == 1
         files = b.stop(clean=False)
@@ -312,12 +313,12 @@ def test_a_plain_segment_in_place_of_a_sealed_one(
     put_forged(disk, path, base)
     b = reopened()
     if not marked:
-        read = b.run(b.log.read_cold(base, 1 << 20, base + 2, at_least_one=True))
+        read = b.run(b.log.reader.read_cold(base, 1 << 20, base + 2, at_least_one=True))
         assert FORGED in b"".join(map(bytes, read.buffers))
         return
     with pytest.raises(StorageFailed):
         for offset in (0, 2):
-            b.run(b.log.read_cold(offset, 1 << 20, offset + 2, at_least_one=True))
+            b.run(b.log.reader.read_cold(offset, 1 << 20, offset + 2, at_least_one=True))
     assert not b.log.online
     name = path.rpartition("/")[2]
     said = [one.getMessage() for one in caplog.records if "is offline" in one.getMessage()]
@@ -331,11 +332,11 @@ def test_while_it_runs(keys: ReencryptionTestKeys, disk: CrashFiles, reopened: C
     first = b.open(0).usable().segments[0]
     b.open(1)
     survey(b, keys)
-    b.log.host.cache.drop(first.data)
+    b.log.context.cache.drop(first.data)
     put_forged(disk, FIRST, 0)
     first.sealed = UNREAD  # as of a partition so large that its beginning was not looked at yet
     with pytest.raises(StorageFailed):
-        b.run(b.log.read_cold(0, 1 << 20, 4, at_least_one=True))
+        b.run(b.log.reader.read_cold(0, 1 << 20, 4, at_least_one=True))
     assert not b.log.online
 
 
@@ -362,7 +363,7 @@ def test_a_first_page_that_a_crash_took_is_cut_and_not_refused(keys: Reencryptio
         b.commit(batch_of(b"kept"))
         files = b.stop()
     with broker(files, config=SEALED, keys=keys) as b:
-        b.log.roll(b.clock.ms)
+        b.log.writer.roll(b.clock.ms)
         b.commit(batch_of(b"torn"))
         files = noted_up_to(b.stop(clean=False), 1)
     path = segment_path(DIRECTORY, 1)

@@ -156,10 +156,10 @@ async def test_a_log_on_a_real_disk(tmp_path: Path) -> None:
     for _ in range(20):
         for log in logs:
             batch = batch_of(b"x" * 500)
-            log.append(batch, parse_header(batch), SystemClock().now_ms())
-        await logs[0].flush()
+            log.writer.append(batch, parse_header(batch), SystemClock().now_ms())
+        await logs[0].writer.flush()
     for log in logs:
-        await log.flush()
+        await log.writer.flush()
         assert log.durable_end == 20 and len(log.usable().segments) > 1
     await directory.close(clean=False)
 
@@ -173,9 +173,9 @@ async def test_a_log_on_a_real_disk(tmp_path: Path) -> None:
     (log,) = await directory.open_partitions(topic, [3], config)
     offset = 0
     while offset < 20:
-        result = log.read(offset, 1000, 20, at_least_one=True)
+        result = log.reader.read(offset, 1000, 20, at_least_one=True)
         if result is None:
-            result = await log.read_cold(offset, 1000, 20, at_least_one=True)
+            result = await log.reader.read_cold(offset, 1000, 20, at_least_one=True)
         assert result.next_offset > offset
         offset = result.next_offset
     await directory.delete_partition(topic, 3)

@@ -7,6 +7,7 @@ from crc32c import crc32c
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, StorageFailed
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.records.batch import crc_matches, parse_header
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
@@ -47,7 +48,7 @@ def test_small_appends_during_a_round_wait_for_its_end_and_share_the_next() -> N
     with broker() as b:
         b.append(batch_of(b"a"))
         b.threads.step()  # the round begins: the sync is now running on its thread
-        assert b.log.disturbed
+        assert b.log.writer.disturbed
         b.append(batch_of(b"b"))
         b.append(batch_of(b"c"))
         assert (b.log.log_end_offset, b.log.written_end) == (3, 1)
@@ -166,7 +167,7 @@ def test_a_roll_is_durable_only_with_the_directory() -> None:
         directory_syncs = b.log.usable()
         b.append(batch_of(b"b" * 50))
         assert directory_syncs.directory_dirty
-        plan = b.log.begin_sync()
+        plan = b.log.writer.begin_sync()
         assert plan.directories == (DIRECTORY,)
         assert len(plan.files) == 1, "the old segment was already synced"
 
@@ -212,7 +213,7 @@ def test_reads_return_whole_batches_within_the_bounds() -> None:
         size = len(batch_of(b"a", b"b"))
 
         def read(offset: int, max_bytes: int, bound: int = 10, at_least_one: bool = True) -> tuple[int, ...]:
-            result = b.log.read(offset, max_bytes, bound, at_least_one=at_least_one)
+            result = b.log.reader.read(offset, max_bytes, bound, at_least_one=at_least_one)
             assert result is not None
             return result.size // size, result.first_offset, result.next_offset
 
@@ -232,19 +233,19 @@ def test_reading_outside_the_log_is_out_of_range(offset: int) -> None:
     with broker() as b:
         b.commit(batch_of(b"a"), batch_of(b"b"))
         with pytest.raises(OffsetOutOfRange):
-            b.log.read(offset, 100, 2, at_least_one=True)
+            b.log.reader.read(offset, 100, 2, at_least_one=True)
 
 
 def test_available_bytes_are_counted_by_position() -> None:
     with broker(config=TopicConfig(segment_bytes=400, index_interval_bytes=0)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(10)))
         total = b.log.size_bytes
-        assert b.log.bytes_available(0, 10, 1 << 30) == total
-        assert b.log.bytes_available(0, 10, 200) == 200
-        assert b.log.bytes_available(10, 10, 100) == 0
-        assert 1 <= b.log.bytes_available(9, 10, 1 << 30) <= 400
+        assert b.log.reader.bytes_available(0, 10, 1 << 30) == total
+        assert b.log.reader.bytes_available(0, 10, 200) == 200
+        assert b.log.reader.bytes_available(10, 10, 100) == 0
+        assert 1 <= b.log.reader.bytes_available(9, 10, 1 << 30) <= 400
         b.append(batch_of(b"not durable"))
-        assert b.log.bytes_available(10, b.log.acknowledgeable_end, 1 << 30) == 0
+        assert b.log.reader.bytes_available(10, b.log.acknowledgeable_end, 1 << 30) == 0
 
 
 def test_lookup_by_time_finds_the_record_not_the_batch() -> None:
@@ -252,31 +253,31 @@ def test_lookup_by_time_finds_the_record_not_the_batch() -> None:
         for number in range(10):
             b.commit(batch_of(b"a", b"b", b"c", timestamp=NOW + 10 * number))
         log = b.log
-        assert b.run(log.offset_for_timestamp(0, 30)) == (0, NOW, 0)
-        assert b.run(log.offset_for_timestamp(NOW + 51, 30)) == (16, NOW + 51, 0)
-        assert b.run(log.offset_for_timestamp(NOW + 53, 30)) == (18, NOW + 60, 0)
-        assert b.run(log.offset_for_timestamp(NOW + 93, 30)) is None
-        assert b.run(log.offset_for_timestamp(NOW + 90, 27)) is None, "not above the bound"
-        assert b.run(log.max_timestamp(30)) == (29, NOW + 92, 0)
-        assert b.run(log.max_timestamp(27)) == (26, NOW + 82, 0)
+        assert b.run(log.reader.offset_for_timestamp(0, 30)) == (0, NOW, 0)
+        assert b.run(log.reader.offset_for_timestamp(NOW + 51, 30)) == (16, NOW + 51, 0)
+        assert b.run(log.reader.offset_for_timestamp(NOW + 53, 30)) == (18, NOW + 60, 0)
+        assert b.run(log.reader.offset_for_timestamp(NOW + 93, 30)) is None
+        assert b.run(log.reader.offset_for_timestamp(NOW + 90, 27)) is None, "not above the bound"
+        assert b.run(log.reader.max_timestamp(30)) == (29, NOW + 92, 0)
+        assert b.run(log.reader.max_timestamp(27)) == (26, NOW + 82, 0)
 
 
 def test_lookup_by_time_with_times_out_of_order() -> None:
     with broker(config=TopicConfig(segment_bytes=300, index_interval_bytes=0)) as b:
         for timestamp in (50, 10, 70, 20, 60, 30):
             b.commit(batch_of(b"x" * 30, timestamp=NOW + timestamp))
-        assert b.run(b.log.offset_for_timestamp(NOW + 55, 6)) == (2, NOW + 70, 0)
-        assert b.run(b.log.offset_for_timestamp(NOW + 5, 6)) == (0, NOW + 50, 0)
-        assert b.run(b.log.max_timestamp(6)) == (2, NOW + 70, 0)
+        assert b.run(b.log.reader.offset_for_timestamp(NOW + 55, 6)) == (2, NOW + 70, 0)
+        assert b.run(b.log.reader.offset_for_timestamp(NOW + 5, 6)) == (0, NOW + 50, 0)
+        assert b.run(b.log.reader.max_timestamp(6)) == (2, NOW + 70, 0)
 
 
 def test_lookup_by_time_ignores_what_lies_before_the_log_start() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", b"b", b"c"), batch_of(b"d", timestamp=NOW - 1))
-        b.run(b.log.delete_records_before(2))
-        assert b.run(b.log.offset_for_timestamp(0, 4)) == (2, NOW + 2, 0), "also within a batch"
-        b.run(b.log.delete_records_before(3))
-        assert b.run(b.log.offset_for_timestamp(0, 4)) == (3, NOW - 1, 0)
+        b.run(delete_records_before(b.log, 2))
+        assert b.run(b.log.reader.offset_for_timestamp(0, 4)) == (2, NOW + 2, 0), "also within a batch"
+        b.run(delete_records_before(b.log, 3))
+        assert b.run(b.log.reader.offset_for_timestamp(0, 4)) == (3, NOW - 1, 0)
 
 
 def test_unreadable_records_are_skipped_by_lookups() -> None:
@@ -285,7 +286,7 @@ def test_unreadable_records_are_skipped_by_lookups() -> None:
         bad[61:] = b"\xff" * (len(bad) - 61)
         bad[17:21] = crc32c(bytes(bad[21:])).to_bytes(4, "big")
         b.commit(memoryview(bad), batch_of(b"good", timestamp=NOW + 1))
-        assert b.run(b.log.offset_for_timestamp(NOW, 2)) == (1, NOW + 1, 0)
+        assert b.run(b.log.reader.offset_for_timestamp(NOW, 2)) == (1, NOW + 1, 0)
 
 
 def test_deleting_records_moves_the_start_durably_and_removes_whole_segments() -> None:
@@ -294,7 +295,7 @@ def test_deleting_records_moves_the_start_durably_and_removes_whole_segments() -
         before = len(b.log.usable().segments)
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.log_start_offset)
-        assert b.run(b.log.delete_records_before(3)) == 3
+        assert b.run(delete_records_before(b.log, 3)) == 3
         assert moved[0] == 3
         assert len(b.log.usable().segments) < before
         b.settle()
@@ -302,17 +303,17 @@ def test_deleting_records_moves_the_start_durably_and_removes_whole_segments() -
         b.threads.advance(1)
         assert not any(name.endswith(".deleted") for name in b.files.list(DIRECTORY))
         with pytest.raises(OffsetOutOfRange):
-            b.log.read(2, 100, 6, at_least_one=True)
+            b.log.reader.read(2, 100, 6, at_least_one=True)
         assert len(b.read_all()) == 3
-        assert b.run(b.log.delete_records_before(1)) == 3, "never back"
+        assert b.run(delete_records_before(b.log, 1)) == 3, "never back"
         with pytest.raises(OffsetOutOfRange):
-            b.run(b.log.delete_records_before(7))
+            b.run(delete_records_before(b.log, 7))
 
 
 def test_deleting_all_records_gives_their_room_back_also_in_the_active_segment() -> None:
     with broker(config=TopicConfig(file_delete_delay_ms=0)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(3)))
-        assert b.run(b.log.delete_records_before(3)) == 3
+        assert b.run(delete_records_before(b.log, 3)) == 3
         assert b.log.size_bytes == 0
         b.commit(batch_of(b"next"))
         assert len(b.read_all()) == 1
@@ -322,10 +323,10 @@ def test_retention_by_time_removes_old_segments_and_rolls_an_old_active_one() ->
     config = TopicConfig(segment_bytes=200, retention_ms=1000)
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 50, timestamp=NOW + i * 100) for i in range(6)))
-        assert b.run(b.log.delete_expired(NOW + 1000)) == 0
-        assert b.run(b.log.delete_expired(NOW + 1100)) > 0
+        assert b.run(delete_expired(b.log, NOW + 1000)) == 0
+        assert b.run(delete_expired(b.log, NOW + 1100)) > 0
         assert b.log.log_start_offset == 1
-        b.run(b.log.delete_expired(NOW + 1_000_000))
+        b.run(delete_expired(b.log, NOW + 1_000_000))
         assert b.log.log_start_offset == b.log.log_end_offset == 6
         assert b.log.size_bytes == 0
         b.commit(batch_of(b"again"))
@@ -335,10 +336,10 @@ def test_retention_by_time_removes_old_segments_and_rolls_an_old_active_one() ->
 def test_retention_by_size_keeps_at_least_the_limit_and_the_active_segment() -> None:
     with broker(config=TopicConfig(segment_bytes=200, retention_ms=-1, retention_bytes=300)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(10)))
-        b.run(b.log.delete_expired(NOW))
+        b.run(delete_expired(b.log, NOW))
         assert 300 <= b.log.size_bytes < 500
         b.log.update_config(TopicConfig(retention_bytes=0, retention_ms=-1))
-        b.run(b.log.delete_expired(NOW))
+        b.run(delete_expired(b.log, NOW))
         assert b.log.size_bytes > 0
 
 
@@ -346,14 +347,14 @@ def test_retention_leaves_a_compacted_log_alone() -> None:
     config = TopicConfig(segment_bytes=200, retention_ms=1, cleanup_policy=frozenset({"compact"}))
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(5)))
-        assert b.run(b.log.delete_expired(NOW + 10**9)) == 0
+        assert b.run(delete_expired(b.log, NOW + 10**9)) == 0
 
 
 def test_producers_are_forgotten_after_their_time() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", producer_id=5))
         assert [producer_id for producer_id, _ in b.log.active_producers()] == [5]
-        b.run(b.log.delete_expired(NOW + 86_400_001))
+        b.run(delete_expired(b.log, NOW + 86_400_001))
         assert b.log.active_producers() == []
 
 
@@ -369,14 +370,14 @@ def test_flush_returns_when_everything_is_durable() -> None:
     with broker(config=TopicConfig(flush_messages=100)) as b:
         b.append(batch_of(b"a"))
         b.append(batch_of(b"x" * 200_000))
-        b.run(b.log.flush())
+        b.run(b.log.writer.flush())
         assert b.log.durable_end == 2
 
 
 def test_after_a_slow_write_the_writer_thread_writes_for_a_while() -> None:
     with broker() as b:
         b.commit(batch_of(b"quick"))
-        b.log.host.wrote(0.003)
+        b.log.context.note_slow_write()
         b.append(batch_of(b"off the loop"))
         assert (b.log.log_end_offset, b.log.written_end) == (2, 1)
         b.settle()
@@ -391,7 +392,7 @@ def test_what_was_read_while_the_partition_went_is_not_given_away() -> None:
         b.commit(batch_of(b"x" * 50))
 
         async def read_and_delete() -> None:
-            reading = asyncio.ensure_future(b.log.read_cold(0, 1000, 1, at_least_one=True))
+            reading = asyncio.ensure_future(b.log.reader.read_cold(0, 1000, 1, at_least_one=True))
             await asyncio.sleep(0)
             b.log.deleted = True
             await reading

@@ -7,11 +7,11 @@ import dataclasses
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import CHECKPOINT_NAME
+from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.compaction_swap import PreparedSegment, cleaned_path, store_first_dirty_offset
-from rivven.log.durable_ends import ENDS_NAME
 from rivven.log.framed_file import FramedFileDamaged
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, GivenUp, PartitionNotes, decode, encode, load
+from rivven.log.retention import delete_records_before
 from rivven.log.verify import verify
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker
@@ -49,7 +49,7 @@ def test_what_explains_a_gap() -> None:
 def test_the_log_starts_where_it_did_without_a_checkpoint() -> None:
     with broker(config=ROLLING) as b:
         b.commit(*(batch_of(b"%d" % number) for number in range(9)))
-        b.run(b.log.delete_records_before(4))
+        b.run(delete_records_before(b.log, 4))
         b.threads.advance(10)
         files = b.stop(clean=False)
     files.remove(f"{ROOT}/{CHECKPOINT_NAME}")
@@ -94,7 +94,7 @@ def test_where_nothing_tells_the_start_the_partition_waits() -> None:
 def test_a_partition_of_an_older_version_gets_its_notes() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"), batch_of(b"y"))
-        b.run(b.log.delete_records_before(1))
+        b.run(delete_records_before(b.log, 1))
         files = b.stop()
     files.remove(NOTES)
     with broker(files=files) as b:

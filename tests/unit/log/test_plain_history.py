@@ -10,6 +10,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.plain_history import MARK_NAME, had_plain
+from rivven.log.retention import delete_expired
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, batch_of, broker
@@ -48,7 +49,7 @@ def test_encryption_that_is_switched_on_later_does_not_hide_what_was() -> None:
         b.log.update_config(replace(SEALED, retention_ms=1))
         b.commit(batch_of(b"2"))
         b.clock.ms += 10_000
-        b.run(b.log.delete_expired(b.clock.ms))
+        b.run(delete_expired(b.log, b.clock.ms))
         assert b.log.log_start_offset > 0
         assert b.log.plaintext_history, "deleted is not undone"
 

@@ -240,7 +240,7 @@ def test_a_clean_stop_makes_the_next_start_read_almost_nothing() -> None:
         assert log.loaded is None, "nothing is opened before it is used"
         assert (log.log_end_offset, log.durable_end, log.size_bytes) == (20, 20, len(files.content(SEGMENT)))
         assert len(b.read_all()) == 20
-        assert b.run(log.offset_for_timestamp(NOW + 7, 20)) == (7, NOW + 7, 0)
+        assert b.run(log.reader.offset_for_timestamp(NOW + 7, 20)) == (7, NOW + 7, 0)
         b.commit(batch_of(b"more"))
         files = b.stop()
     with broker(files=files) as b:
@@ -255,7 +255,7 @@ def test_files_that_changed_after_a_clean_stop_are_noticed() -> None:
     with broker(files=files) as b:
         assert b.log.online
         with pytest.raises(Exception, match="offline"):
-            b.log.read(0, 100, 1, at_least_one=True)
+            b.log.reader.read(0, 100, 1, at_least_one=True)
         assert not b.log.online
 
 
@@ -271,9 +271,9 @@ def test_an_index_is_never_believed(suffix: str, damage: bytes) -> None:
             files.put(f"{DIRECTORY}/{name}", damage)
     with broker(files=files, config=config) as b:
         for offset in (0, 7, 13, 19):
-            result = b.run(b.log.read_cold(offset, 1, 20, at_least_one=True))
+            result = b.run(b.log.reader.read_cold(offset, 1, 20, at_least_one=True))
             assert result.first_offset == offset
-            assert b.run(b.log.offset_for_timestamp(NOW + offset, 20)) == (offset, NOW + offset, 0)
+            assert b.run(b.log.reader.offset_for_timestamp(NOW + offset, 20)) == (offset, NOW + offset, 0)
 
 
 def test_epochs_are_rebuilt_from_the_batches_when_their_file_is_lost() -> None:
@@ -318,11 +318,11 @@ def test_a_plausible_but_wrong_index_is_found_out_when_used() -> None:
             files.put(path, bytes(content))
         with broker(files=files, config=config) as b:
             for offset in range(20):
-                found = b.run(b.log.offset_for_timestamp(NOW + offset, 60))
+                found = b.run(b.log.reader.offset_for_timestamp(NOW + offset, 60))
                 assert found == (offset, NOW + offset, 0)
-                result = b.log.read(offset, 1, 60, at_least_one=True)
+                result = b.log.reader.read(offset, 1, 60, at_least_one=True)
                 if result is None:
-                    result = b.run(b.log.read_cold(offset, 1, 60, at_least_one=True))
+                    result = b.run(b.log.reader.read_cold(offset, 1, 60, at_least_one=True))
                 assert result.first_offset == offset
             assert b.log.online
             files = b.stop()

@@ -409,7 +409,7 @@ async def _done(task: asyncio.Task[None]) -> None:
 
 
 def test_nothing_is_copied_onto_a_disk_that_is_nearly_full(site: Site) -> None:
-    site.b.log.host.accepting = False
+    site.b.log.context.accepting = False
     site.reencrypt()
     progress = site.task.progress(TOPIC)
     assert progress is not None

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.compaction_swap import PreparedSegment, cleaned_path
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, Broker, batch_of, broker
@@ -60,7 +61,7 @@ def test_a_replaced_segment_is_read_in_place_of_the_old_ones() -> None:
         assert b.run(b.log.replace_segments(old, prepared))
         expected = [batches[1], batches[3], *batches[4:]]
         assert b.read_all() == expected
-        result = b.run(b.log.read_cold(0, 1, 9, at_least_one=True))
+        result = b.run(b.log.reader.read_cold(0, 1, 9, at_least_one=True))
         assert result.first_offset == 1, "an offset in a hole gives the batch that follows"
         assert b.log.size_bytes == sum(len(batch) for batch in expected)
         names = b.files.list(DIRECTORY)
@@ -80,12 +81,12 @@ def test_what_was_compacted_away_is_not_answered_from_memory() -> None:
     with broker(config=replace(CONFIG, encryption_enabled=True), keys=keys) as b:
         _filled(b)
         old, prepared = _prepare(b, keep=[1])
-        before = b.log.read(0, 1, 9, at_least_one=True)
+        before = b.log.reader.read(0, 1, 9, at_least_one=True)
         assert before is not None
         assert before.first_offset == 0, "the control: kept open in memory"
         assert b.run(b.log.replace_segments(old, prepared))
-        assert b.run(b.log.read_cold(0, 1, 9, at_least_one=True)).first_offset == 1
-        after = b.log.read(0, 1, 9, at_least_one=True)
+        assert b.run(b.log.reader.read_cold(0, 1, 9, at_least_one=True)).first_offset == 1
+        after = b.log.reader.read(0, 1, 9, at_least_one=True)
         assert after is not None
         assert after.first_offset == 1
 
@@ -98,14 +99,14 @@ def test_everything_may_be_compacted_away() -> None:
         assert b.run(b.log.replace_segments(old, prepared))
         assert b.read_all() == batches[6:]
         assert b.log.log_start_offset == 0
-        assert b.run(b.log.read_cold(1, 1000, 9, at_least_one=True)).first_offset == 6
+        assert b.run(b.log.reader.read_cold(1, 1000, 9, at_least_one=True)).first_offset == 6
 
 
 def test_nothing_happens_when_the_old_segments_are_gone() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         old, prepared = _prepare(b, keep=[1])
-        b.run(b.log.delete_records_before(5))
+        b.run(delete_records_before(b.log, 5))
         before = b.read_all()
         assert not b.run(b.log.replace_segments(old, prepared))
         assert b.read_all() == before
@@ -116,12 +117,12 @@ def test_nothing_is_deleted_while_segments_are_replaced() -> None:
         _filled(b)
         old, prepared = _prepare(b, keep=[1, 3])
         task = b.loop.create_task(b.log.replace_segments(old, prepared))
-        b.run(b.log.delete_records_before(5))
+        b.run(delete_records_before(b.log, 5))
         while not task.done():
-            b.run(b.log.delete_expired(b.clock.ms))
+            b.run(delete_expired(b.log, b.clock.ms))
             b.threads.step()
         assert task.result()
-        b.run(b.log.delete_expired(b.clock.ms))
+        b.run(delete_expired(b.log, b.clock.ms))
         assert b.log.usable().segments[0].base_offset == 4
         assert len(b.read_all()) == 4
 
@@ -135,7 +136,7 @@ def test_deleting_the_partition_meanwhile_fails_nothing_else() -> None:
         b.run(b.directory.delete_partition(b.log.topic_id, 0))
         for _ in range(20):
             b.settle()
-            b.run(other.flush())
+            b.run(other.writer.flush())
         assert task.done() and b.directory.online
 
 

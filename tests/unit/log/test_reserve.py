@@ -16,6 +16,7 @@ from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.files import OsFiles
 from rivven.log.free_space import CHECK_SECONDS
 from rivven.log.reserve import AHEAD_BYTES, BYTES_MIN, RESERVE_NAME, Ahead, DiskReserve, ReservedFiles
+from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles, Fault
 from tests.shipped.file_systems import fill, small_ext4
 from tests.unit.log.harness import DIRECTORY, ROOT, Broker, batch_of, broker
@@ -54,7 +55,7 @@ def b() -> Iterator[Broker]:
 
 def test_it_holds_twice_the_checkpoint_and_a_mebibyte(b: Broker) -> None:
     for number in range(1, 500):
-        b.log.host.checkpoints.note(b.open(number))
+        b.log.context.checkpoints.note(b.open(number))
     b.threads.advance(20)
     b.threads.advance(CHECK_SECONDS)
     checkpoint = b.files.size(f"{ROOT}/{CHECKPOINT_NAME}")
@@ -65,7 +66,7 @@ def test_it_holds_twice_the_checkpoint_and_a_mebibyte(b: Broker) -> None:
 
 def test_records_are_deleted_and_their_files_go_at_once(b: Broker) -> None:
     _fill(b)
-    assert b.run(b.log.delete_records_before(6)) == 6
+    assert b.run(delete_records_before(b.log, 6)) == 6
     b.threads.advance(0)
     assert len(_segments(b)) == 3
     b.threads.advance(CHECK_SECONDS)
@@ -88,7 +89,7 @@ def test_records_do_not_get_it(b: Broker) -> None:
         b.append(batch_of(b"x" * 100))
     assert b.files.size(RESERVE) >= BYTES_MIN
     b.files.faults.append(Fault("open", errno.ENOSPC, CHECKPOINT_NAME))
-    b.run(b.log.host.checkpoints.save(b.log))
+    b.run(b.log.context.checkpoints.save(b.log))
     for internal in (False, True):
         with pytest.raises(DiskFull):
             b.append(batch_of(b"x"), internal=internal)
@@ -105,12 +106,12 @@ def test_records_are_taken_again_once_it_is_whole(b: Broker) -> None:
 
 def test_a_start_goes_on_with_what_is_left_of_it(b: Broker) -> None:
     _fill(b)
-    b.run(b.log.host.checkpoints.save(b.log))
+    b.run(b.log.context.checkpoints.save(b.log))
     with _on(b.stop(clean=False)) as b:
         _fill(b)
         with pytest.raises(DiskFull):
             b.append(batch_of(b"x"))
-        assert b.run(b.log.delete_records_before(8)) == 8
+        assert b.run(delete_records_before(b.log, 8)) == 8
         b.threads.advance(CHECK_SECONDS)
         assert len(_segments(b)) == 1
 
@@ -150,7 +151,7 @@ def test_a_file_that_only_grows_has_blocks_ahead(tmp_path: Path) -> None:
 def test_what_cannot_fit_takes_nothing(b: Broker) -> None:
     """A journal that is rewritten, for example: it would only use up what others need."""
     _fill(b)
-    reserve = b.log.host.reserve
+    reserve = b.log.context.reserve
     assert reserve is not None
     file = ReservedFiles(b.files, reserve).open(f"{ROOT}/large", "new")
     with pytest.raises(OSError, match="No space"):

@@ -7,7 +7,7 @@ import pytest
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import Buffer
-from rivven.log.reading import Found, IndexWrong, Wanted
+from rivven.log.reading import IndexWrong, ReadRequest, SegmentRead
 from rivven.log.scanning import BatchDamaged
 from rivven.log.sealed_reading import JOINED_BYTES_MAX, read_frames
 from rivven.log.sealing import (
@@ -57,17 +57,17 @@ def find(
     indexed: int = -1,
     chunk: int = 1 << 20,
     passed_max: int = 100,
-) -> Found | None:
+) -> SegmentRead | None:
     def read(size: int, at: int) -> Buffer:
         return memoryview(content)[at : at + min(size, max(chunk, 200))]
 
-    wanted = Wanted(offset, max_bytes, upper_bound, at_least_one)
+    wanted = ReadRequest(offset, max_bytes, upper_bound, at_least_one)
     return read_frames(
         read, position, len(content), wanted, limit, frames_max, SEAL, indexed, passed_max=passed_max
     )
 
 
-def batches(found: Found | None) -> bytes:
+def batches(found: SegmentRead | None) -> bytes:
     assert found is not None and found.result is not None
     data = b"".join(found.result.buffers)
     assert len(data) == found.result.size
@@ -120,7 +120,7 @@ def test_large_batches_leave_as_buffers_and_small_ones_joined() -> None:
 
 
 def test_nothing_behind_the_end() -> None:
-    assert find(10, 100) == Found(None, len(CONTENT))
+    assert find(10, 100) == SegmentRead(None, len(CONTENT))
 
 
 def test_an_index_that_lies_is_noticed() -> None:
@@ -176,7 +176,7 @@ def test_damage_takes_the_partition_offline_with_file_and_position() -> None:
         files.put(path, bytes(content))
         with broker(files, config=SEALED, keys=keys) as b:
             with pytest.raises(RivvenError) as caught:
-                b.log.read(0, 100, 1, at_least_one=True)
+                b.log.reader.read(0, 100, 1, at_least_one=True)
             assert caught.value.code == ErrorCode.KAFKA_STORAGE_ERROR
             assert not b.log.online
             assert f"{path}, position {START}: {reason}" in str(b.log.offline_reason)

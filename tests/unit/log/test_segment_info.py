@@ -6,7 +6,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.segment_info import SegmentInfo
+from rivven.log.store import SegmentInfo
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, TOPIC, batch_of, broker
@@ -23,7 +23,7 @@ def test_keys_offsets_and_stored_bytes_of_every_segment() -> None:
         b.commit(batch_of(b"2"), batch_of(b"3"))
         second = keys.renew(TOPIC)
         b.commit(batch_of(b"4"))
-        b.log.roll(b.clock.ms)
+        b.log.writer.roll(b.clock.ms)
         view = b.log.segments_view()
         files = b.stop()
     paths = [f"{DIRECTORY}/{base:020d}.log" for base in (0, 1, 3, 4)]

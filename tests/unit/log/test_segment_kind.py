@@ -9,7 +9,7 @@ import pytest
 from crc32c import crc32c
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.file_cache import FileCache
+from rivven.log.files import FileCache
 from rivven.log.scanning import BatchDamaged
 from rivven.log.sealing import FRAME_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader
 from rivven.log.segment import UNREAD, Segment
@@ -192,10 +192,10 @@ def test_indexes_are_rebuilt_and_point_to_frames() -> None:
         files.put(f"{DIRECTORY}/{name}", b"")
     with broker(files, config=replace(SEALED, index_interval_bytes=0), keys=KEYS) as b:
         for offset in reversed(range(9)):
-            found = b.run(b.log.read_cold(offset, 1, 9, at_least_one=True))
+            found = b.run(b.log.reader.read_cold(offset, 1, 9, at_least_one=True))
             assert (found.first_offset, found.next_offset) == (offset, offset + 1)
             assert found.size == SIZE - FRAME_OVERHEAD_BYTES
-        assert b.run(b.log.max_timestamp(9)) is not None
+        assert b.run(b.log.reader.max_timestamp(9)) is not None
     assert not verify(files, ROOT).damaged
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from rivven.errors import StorageFailed
+from rivven.log.retention import delete_records_before
 from rivven.testing.files import Fault
 from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker
 from tests.unit.log.test_replacing import CONFIG, _filled, _prepare
@@ -68,7 +69,7 @@ def test_a_checkpoint_waits_and_nothing_is_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         b.files.faults.append(Fault("open", errno.EMFILE, path=".tmp", times=MORE_THAN_IS_TRIED_AT_ONCE))
-        assert b.run(b.log.delete_records_before(1)) == 1
+        assert b.run(delete_records_before(b.log, 1)) == 1
         assert b.files.faults == [], "it did not find one for a while"
         assert b.log.online and b.directory.online
 
@@ -77,7 +78,7 @@ def test_a_file_that_has_to_be_opened_for_its_sync_waits() -> None:
     """As more were dirty than may be kept open."""
     with broker(limits=replace(LIMITS, open_files=0)) as b:
         b.append(batch_of(b"a"))
-        b.log.host.cache.clear()
+        b.log.context.cache.clear()
         b.files.faults.append(Fault("open", errno.EMFILE, path=".log", times=MORE_THAN_IS_TRIED_AT_ONCE))
         b.settle()
         assert b.files.faults == [], "it did not find one for a while"

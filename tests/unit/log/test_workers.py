@@ -260,11 +260,15 @@ async def test_the_worker_ends_with_its_broker() -> None:
 @on_linux
 async def test_the_worker_gets_no_secrets_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RIVVEN_PASSWORD", "canary")
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    monkeypatch.setenv("PYTHONPYCACHEPREFIX", "bytecode")
     pool = WorkerPool()
     try:
         await pool.run("max_timestamp_offset", bytes(KEYED))
         (worker,) = worker_ids()
         assert b"canary" not in environment_of(worker)
+        assert b"PYTHONDONTWRITEBYTECODE=1" in environment_of(worker)
+        assert b"PYTHONPYCACHEPREFIX=bytecode" in environment_of(worker)
     finally:
         await pool.close()
 

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
-from rivven.log.host import LogLimits
+from rivven.log.context import LogLimits
 from rivven.log.partition_log import PartitionLog
 from rivven.log.verify import verify
 from rivven.testing.files import CrashFiles, Fault
@@ -138,7 +138,7 @@ def test_taking_back_across_a_roll_removes_the_new_segment() -> None:
         assert [name for name in b.files.list(DIRECTORY) if name.endswith(".log")] == [SEGMENT.split("/")[-1]]
         b.commit(batch_of(b"y" * 50), batch_of(b"z" * 50), batch_of(b"w" * 50))
         assert len(b.read_all()) == 4
-        assert b.run(b.log.max_timestamp(4)) is not None
+        assert b.run(b.log.reader.max_timestamp(4)) is not None
 
 
 def test_a_failed_sync_takes_everything_offline_and_is_not_tried_again() -> None:
@@ -174,7 +174,7 @@ def test_running_out_of_descriptors_never_takes_a_partition_offline() -> None:
 def test_no_descriptor_at_all_refuses_one_append_only() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
-        b.log.host.cache.clear()
+        b.log.context.cache.clear()
         b.files.open_files_max = b.files.open_files
         with pytest.raises(StorageFailed):
             b.append(batch_of(b"b"))
@@ -221,7 +221,7 @@ def test_what_is_taken_back_leaves_no_trace_in_the_indexes() -> None:
         b.files.faults.append(Fault("write", errno.ENOSPC, SEGMENT))
         b.settle()
         b.commit(batch_of(b"c", timestamp=NOW + 20), batch_of(b"d", timestamp=NOW + 5))
-        assert b.run(b.log.max_timestamp(4)) == (2, NOW + 20, 0)
-        assert b.run(b.log.offset_for_timestamp(NOW + 11, 4)) == (2, NOW + 20, 0)
+        assert b.run(b.log.reader.max_timestamp(4)) == (2, NOW + 20, 0)
+        assert b.run(b.log.reader.offset_for_timestamp(NOW + 11, 4)) == (2, NOW + 20, 0)
         files = b.stop()
     assert verify(files, ROOT).findings == []

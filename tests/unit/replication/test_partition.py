@@ -92,16 +92,16 @@ async def test_deletion_answers_everybody(plane: DataPlane) -> None:
 async def test_turns_keep_arrival_order_while_batches_are_opened(plane: DataPlane) -> None:
     partition = await plane.partition()
     order: list[str] = []
-    partition.in_turn(lambda: order.append("before"))
-    first, second = partition.take_turn(), partition.take_turn()
-    partition.in_turn(lambda: order.append("small"))
-    assert partition.has_turns
+    partition.in_order(lambda: order.append("before"))
+    first, second = partition.reserve_slot(), partition.reserve_slot()
+    partition.in_order(lambda: order.append("small"))
+    assert partition.has_slots
     second.run(lambda: order.append("second"))
     assert order == ["before"], "the first is still being opened"
     first.run(lambda: order.append("first failed"))
     assert order == ["before", "first failed", "second", "small"]
-    assert not partition.has_turns
-    partition.in_turn(lambda: order.append("after"))
+    assert not partition.has_slots
+    partition.in_order(lambda: order.append("after"))
     assert order[-1] == "after"
 
 

@@ -1,7 +1,6 @@
-"""What a log directory lends to each of its partition logs: files, threads, commit rounds, limits.
+"""What all partition logs of one directory share: files, threads, commit rounds, keys and limits.
 
-One object per directory, so that a partition log stays small. It decides nothing; `directory.LogDirectory`
-owns it.
+`directory.LogDirectory` owns the one context, so that each partition log stays small.
 """
 
 from __future__ import annotations
@@ -10,34 +9,28 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.errors import DiskFull, StorageFailed
+from rivven.log.checkpoint import CheckpointKeeper, DurableEnds
 from rivven.log.committer import Committer
-from rivven.log.dirty_files import PinBudget
-from rivven.log.durable_ends import DurableEnds
-from rivven.log.file_cache import FileCache
-from rivven.log.files import Files
+from rivven.log.files import NO_SPACE, FileCache, Files
 from rivven.log.frame_buffers import FrameBuffers
-from rivven.log.free_space import NO_SPACE
 from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
 from rivven.log.sealing import KeyUnavailable, Seal, SegmentHeader, SegmentKeys
+from rivven.log.segment import PinBudget
 from rivven.log.segment_index import IndexMemory
 from rivven.log.threads import Job, Threads, Worker
 from rivven.tasks import Tasks
-
-if TYPE_CHECKING:
-    from rivven.log.partition_log import PartitionLog
-
 
 SLOW_WRITE_SECONDS = 0.002
 """A small write that took longer was made to wait: the kernel slows down who dirties too much."""
 SLOW_DISK_SECONDS = 1.0
 """How long the writer thread then does all writing."""
-COMPLAINT_SECONDS = 5.0
+ERROR_LOG_SECONDS = 5.0
 """Between two messages about refused writes: a full disk refuses thousands a second."""
 
 T = TypeVar("T")
@@ -71,19 +64,6 @@ class NoEvents:
 
     def directory_failed(self, reason: str) -> None:
         pass
-
-
-class Checkpoints(Protocol):
-    """Where logs say that their checkpoint entry is out of date (`checkpoint_keeper.CheckpointKeeper`)."""
-
-    def note(self, log: PartitionLog) -> None:
-        """Include the log's entry in the next checkpoint."""
-        ...
-
-    async def save(self, log: PartitionLog) -> None:
-        """Return once the log's present entry is durable, or the directory failed. Raises KAFKA_STORAGE_ERROR
-        when the disk is full."""
-        ...
 
 
 class BatchOpener(Protocol):
@@ -126,12 +106,12 @@ class LogLimits:
     """The newest batches of sealed segments kept as they came: what consumers at the end read again."""
 
 
-class Host:
+class LogContext:
     """Loop-owned, except `files`, `cache` and `frames`, which any thread may use."""
 
     __slots__ = (
         "_closed",
-        "_complained_at",
+        "_error_logged_at",
         "_unstoppable",
         "accepting",
         "cache",
@@ -168,7 +148,7 @@ class Host:
         limits: LogLimits,
         events: LogEvents,
         opener: BatchOpener,
-        checkpoints: Checkpoints,
+        checkpoints: CheckpointKeeper,
         cache: FileCache,
         durable_ends: DurableEnds,
         keys: SegmentKeys | None = None,
@@ -207,11 +187,11 @@ class Host:
         self._unstoppable = Tasks()
         self.slow = False
         """The last write on the loop took too long: none is made there for a while."""
-        self._complained_at = -COMPLAINT_SECONDS
+        self._error_logged_at = -ERROR_LOG_SECONDS
 
-    def wrote(self, seconds: float) -> None:
-        """A write on the loop took this long."""
-        if seconds > SLOW_WRITE_SECONDS and not self.slow:
+    def note_slow_write(self) -> None:
+        """Leave all writing to the writer thread for a while."""
+        if not self.slow:
             self.slow = True
             self.threads.later(SLOW_DISK_SECONDS, self._try_again)
 
@@ -234,11 +214,11 @@ class Host:
             self.reserve.notice()
         return DiskFull()
 
-    def complain(self, message: str) -> None:
-        """Log a failure that may come with every request, at most one every COMPLAINT_SECONDS."""
+    def log_error(self, message: str) -> None:
+        """Log a failure that may come with every request, at most one every ERROR_LOG_SECONDS."""
         now = self.clock.monotonic()
-        if now - self._complained_at >= COMPLAINT_SECONDS:
-            self._complained_at = now
+        if now - self._error_logged_at >= ERROR_LOG_SECONDS:
+            self._error_logged_at = now
             _log.error("%s", message)
 
     def seal_of(self, header: SegmentHeader) -> Seal:
@@ -255,7 +235,7 @@ class Host:
         """Whether a plain segment of this topic may be begun."""
         return self.keys is None or self.keys.may_begin_plain(topic_id)
 
-    def tidy(self, job: Job) -> None:
+    def in_background(self, job: Job) -> None:
         """Run a job that nobody waits for, unless the directory is closed: the next start does it then."""
         if not self._closed:
             self.janitor.submit(job)

@@ -1,0 +1,468 @@
+"""Reading one partition's log by offset and by time.
+
+Bytes in the page cache are read on the event loop, and all others on the directory's reader threads. A read
+is repeated when its segment was replaced meanwhile. A search by time uses the time index to find one batch,
+which is opened off the loop. A batch whose records do not decode is the client's own data and is skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from rivven.errors import OffsetOutOfRange, StorageFailed
+from rivven.log.context import LogContext
+from rivven.log.index import SegmentIndex
+from rivven.log.reading import IndexWrong, ReadAt, ReadRequest, ReadResult, SegmentRead, read_batches
+from rivven.log.scanning import BatchDamaged, Hole, parts_between
+from rivven.log.sealed_reading import open_at, read_frames
+from rivven.log.sealing import SEGMENT_HEADER_BYTES, FrameRefused, KeyUnavailable
+from rivven.log.segment import UNKNOWN_TIMESTAMP, UNREAD, Segment
+from rivven.log.segment_index import load_index
+from rivven.log.segment_kind import headers_from, learn, learn_cached
+from rivven.log.store import LoadedLog, LogStore
+from rivven.log.threads import on_worker
+from rivven.records.batch import BatchHeader
+from rivven.records.unreadable import RecordsUnreadable
+
+LOOP_BYTES_MAX = 1 << 20
+"""Read at most this much in one turn of the loop: copying it takes some 0.3 ms."""
+LOOP_FRAMES_MAX = 128
+"""Frames opened in one turn of the loop, some 3 us each beside their bytes."""
+THREAD_FRAMES_MAX = 512
+"""Frames opened by one job of a reader thread, which holds the interpreter about 3 us for each."""
+LOOP_SEGMENTS_MAX = 4
+"""Segments looked into in one turn: compaction leaves empty ones, a thread walks over many of them."""
+_Read = Callable[[int, int, ReadRequest, int], SegmentRead | None]
+RETRIES_MAX = 5
+"""Reads repeated because a segment was replaced: one compaction replaces a segment once."""
+
+
+SKIPPED_BATCHES_MAX = 100
+"""Batches opened for one lookup: only unreadable ones, bounds inside a batch and segments whose headers name
+wrong times make it more than one; of those the index leaves a few kilobytes."""
+
+Place = tuple[int, int, int]
+T = TypeVar("T")
+
+
+class Candidate(NamedTuple):
+    """A batch that may hold the answer, opened if it was sealed, and the offset after it."""
+
+    batch: bytes
+    next_offset: int
+
+
+class LogReader:
+    """Reads one log. The caller hands in the upper bound, which for a consumer is the high watermark."""
+
+    __slots__ = ("_context", "_store")
+
+    def __init__(self, store: LogStore) -> None:
+        self._store = store
+        self._context = store.context
+
+    def read(self, offset: int, max_bytes: int, upper_bound: int, *, at_least_one: bool) -> ReadResult | None:
+        """Whole batches from the one containing or following `offset`, from memory; None when that would
+        block.
+
+        At most `max_bytes`, but the first batch whole if `at_least_one`; never a batch reaching
+        `upper_bound`. Raises OFFSET_OUT_OF_RANGE, KAFKA_STORAGE_ERROR.
+        """
+        loaded = self._readable(offset)
+        if offset >= upper_bound:
+            return ReadResult([], 0, offset, offset)
+        request = ReadRequest(offset, max_bytes, upper_bound, at_least_one)
+        if self._store.hot_tail is not None:
+            recent = self._store.hot_tail.read(request)
+            if recent is not None:
+                return recent
+        located = loaded.locate(request.offset)
+        if located is None:
+            return None
+        number, position, indexed = located
+        for segment in loaded.segments[number : number + LOOP_SEGMENTS_MAX]:
+            end = segment.written_position
+            if not end:  # it may not even have a file
+                position, indexed = 0, -1
+                continue
+            try:
+                file = self._context.cache.get(segment.data)
+                if segment.sealed is UNREAD and not learn_cached(
+                    segment, file.read_cached(SEGMENT_HEADER_BYTES, 0)
+                ):
+                    return None
+                reader = _reader(
+                    self._context, segment, file.read_cached, LOOP_BYTES_MAX, LOOP_FRAMES_MAX, LOOP_FRAMES_MAX
+                )
+                found = reader(position, end, request, indexed)
+            except IndexWrong:
+                _distrust(self._context, loaded, segment)
+                return None
+            except (BatchDamaged, OSError, StorageFailed) as error:
+                raise self._unreadable(segment, error) from error
+            if found is None:
+                return None
+            if found.result is not None:
+                return _remember(loaded, segment, found, found.result)
+            position, indexed = 0, -1
+        return request.nothing if number + LOOP_SEGMENTS_MAX >= len(loaded.segments) else None
+
+    async def read_cold(
+        self, offset: int, max_bytes: int, upper_bound: int, *, at_least_one: bool
+    ) -> ReadResult:
+        """Like `read`, from the disk if need be."""
+        self._readable(offset)
+        if offset >= upper_bound:
+            return ReadResult([], 0, offset, offset)
+        request = ReadRequest(offset, max_bytes, upper_bound, at_least_one)
+        store = self._store
+        context = self._context
+        for _ in range(RETRIES_MAX):
+            loaded = self._readable(request.offset)
+            number = loaded.number_of(request.offset)
+            located = loaded.locate(request.offset)
+            if located is not None:
+                number = located[0]
+            segments = loaded.segments[number:]
+            interval = store.config.index_interval_bytes
+            start = None if located is None else located[1:]
+            job = partial(_read_from_disk, context, segments, start, request, interval)
+            segment, found, error = await on_worker(context.threads, context.readers, job)
+            if store.deleted:  # nothing is given away that was read while its topic went
+                raise StorageFailed("the log of this partition is being deleted")
+            if segment.retired:
+                continue
+            if isinstance(error, IndexWrong):
+                _distrust(context, loaded, segment)
+                continue
+            if error is not None:
+                raise self._unreadable(segment, error) from error
+            if segment is not loaded.active:
+                context.index_memory.touch(segment)
+            if found.result is None:
+                return request.nothing
+            return _remember(loaded, segment, found, found.result)
+        raise StorageFailed("the log of this partition is being rewritten")
+
+    def bytes_available(self, from_offset: int, upper_bound: int, cap: int) -> int:
+        """About how many bytes lie between two offsets, at most `cap`: by index, without reading; 0 only
+        if none."""
+        if from_offset >= upper_bound or self._store.offline_reason is not None:
+            return 0
+        loaded = self._store.usable()
+        store = self._store
+        if store.hot_tail is not None:
+            known = store.hot_tail.bytes_between(from_offset, upper_bound)
+            if known is not None:
+                return max(1, min(cap, known))
+        number, position = loaded.approximate_position(from_offset)
+        segments = loaded.segments
+        if upper_bound >= store.written_end:
+            last, end = len(segments) - 1, segments[-1].written_position
+        else:
+            last, end = loaded.approximate_position(upper_bound)
+        total = -position
+        for segment in segments[number:last]:
+            total += segment.written_position
+            if total >= cap:
+                return cap
+        return max(1, min(cap, total + end))
+
+    def _readable(self, offset: int) -> LoadedLog:
+        store = self._store
+        loaded = store.usable()
+        if not store.log_start_offset <= offset <= store.log_end_offset:
+            raise OffsetOutOfRange(
+                f"offset {offset} is not in {store.log_start_offset}..{store.log_end_offset}"
+            )
+        return loaded
+
+    def _unreadable(self, segment: Segment, error: Exception) -> StorageFailed:
+        if isinstance(error, BatchDamaged | FrameRefused) and not self._store.deleted:
+            self._store.take_offline(f"{segment.data.path}, {error}")
+        else:
+            self._context.log_error(f"{segment.data.path}: {error}")
+        return StorageFailed("the log of this partition cannot be read")
+
+    async def offset_for_timestamp(self, timestamp: int, upper_bound: int) -> Place | None:
+        """Find (offset, timestamp, leader epoch) of the first record at or after a time."""
+        store = self._store
+        start = store.log_start_offset
+        for _ in range(SKIPPED_BATCHES_MAX):
+            candidate = await self._on_thread(partial(_first_batch, timestamp, start, upper_bound))
+            if candidate is None:
+                return None
+            try:
+                found = await self._context.opener.first_offset_with_timestamp(
+                    candidate.batch, timestamp, store.log_start_offset
+                )
+            except RecordsUnreadable as error:
+                self._context.log_error(
+                    f"{store!r}: records below offset {candidate.next_offset} skipped: {error}"
+                )
+                found = None
+            if found is not None:
+                return self._place(found, upper_bound)
+            start = candidate.next_offset
+        return None
+
+    async def max_timestamp(self, upper_bound: int) -> Place | None:
+        """Find (offset, timestamp, leader epoch) of the record with the largest timestamp."""
+        candidate = await self._on_thread(partial(_latest_batch, self._store.log_start_offset, upper_bound))
+        if candidate is None:
+            return None
+        try:
+            found = await self._context.opener.max_timestamp_offset(candidate.batch)
+        except RecordsUnreadable as error:
+            self._context.log_error(
+                f"{self._store!r}: records below offset {candidate.next_offset} skipped: {error}"
+            )
+            return None
+        return None if found is None else self._place(found, upper_bound)
+
+    def _place(self, found: tuple[int, int], upper_bound: int) -> Place | None:
+        offset, timestamp = found
+        return (offset, timestamp, self._store.epoch_for_offset(offset)) if offset < upper_bound else None
+
+    async def _on_thread(self, search: partial[Candidate | None]) -> Candidate | None:
+        store = self._store
+        loaded = store.usable()
+        context = self._context
+        segments = list(loaded.segments)
+        try:
+            return await on_worker(
+                context.threads,
+                context.readers,
+                partial(search, context, segments, store.config.index_interval_bytes),
+            )
+        except (BatchDamaged, FrameRefused) as damage:
+            if any(segment.retired for segment in segments):
+                raise StorageFailed("the log of this partition is being rewritten") from damage
+            store.take_offline(str(damage))
+        except (OSError, KeyUnavailable) as error:
+            context.log_error(f"{store!r}: {error}")
+        finally:
+            _keep_indexes(context, loaded, segments)
+        raise StorageFailed("the log of this partition cannot be read")
+
+
+def _remember(loaded: LoadedLog, segment: Segment, found: SegmentRead, result: ReadResult) -> ReadResult:
+    if not segment.retired:
+        loaded.remember(result.next_offset, segment, found.position)
+    return result
+
+
+def _read_from_disk(
+    context: LogContext,
+    segments: list[Segment],
+    start: tuple[int, int] | None,
+    request: ReadRequest,
+    interval: int,
+) -> tuple[Segment, SegmentRead, Exception | None]:
+    """On a reader thread: the segment that was read last, what was found, or why it could not be read."""
+    for segment in segments:
+        try:
+            if start is None:
+                index = segment.index
+                if index is None:
+                    index = load_index(context.files, context.cache, segment, interval)
+                position, relative = index.entry_before(request.offset - segment.base_offset)
+                start = position, relative + segment.base_offset if relative >= 0 else -1
+            end = segment.written_position
+            if not end:
+                start = 0, -1
+                continue
+            read = context.cache.get(segment.data).read
+            learn(context.cache, segment)
+            # Reads what was asked for or one batch, whose memory the caller has budgeted.
+            reader = _reader(context, segment, read, max(1, end), THREAD_FRAMES_MAX, end)
+            found = reader(start[0], end, request, start[1])
+            if found is None:
+                raise BatchDamaged(start[0], f"the file ends before position {end}")
+        except (BatchDamaged, IndexWrong, OSError, StorageFailed) as error:
+            return segment, SegmentRead(None, 0), error
+        if found.result is not None:
+            return segment, found, None
+        start = 0, -1
+    return segments[-1], SegmentRead(None, 0), None
+
+
+def _reader(
+    context: LogContext, segment: Segment, read: ReadAt, limit: int, frames_max: int, passed_max: int
+) -> _Read:
+    """How the batches of this segment are read: (position, end, wanted, indexed) to what was found.
+
+    Raises KeyUnavailable, FrameRefused.
+    """
+    sealed = segment.sealed
+    assert sealed is not UNREAD
+    find: _Read
+    if sealed is None:
+
+        def find(position: int, end: int, request: ReadRequest, indexed: int) -> SegmentRead | None:
+            return read_batches(read, position, end, request, limit, indexed)
+    else:
+        seal = segment.seal or context.seal_of(sealed)
+        start = segment.start
+
+        def find(position: int, end: int, request: ReadRequest, indexed: int) -> SegmentRead | None:
+            position = max(position, start)
+            return read_frames(
+                read, position, end, request, limit, frames_max, seal, indexed, passed_max=passed_max
+            )
+
+    return _around(segment.holes, find) if segment.holes else find
+
+
+def _around(holes: Sequence[Hole], find: _Read) -> _Read:
+    """The same for a segment of which parts were given up."""
+
+    def find_between(position: int, end: int, request: ReadRequest, indexed: int) -> SegmentRead | None:
+        for start, stop in parts_between(position, end, holes):
+            found = find(start, stop, request, indexed if start == position else -1)
+            if found is None or found.result is not None:
+                return found
+        return SegmentRead(None, end)
+
+    return find_between
+
+
+def _distrust(context: LogContext, loaded: LoadedLog, segment: Segment) -> None:
+    """Forget an index that lied; the next use rebuilds it. The active segment goes on with an empty one."""
+    context.log_error(f"{segment.data.path}: its index is wrong")
+    context.index_memory.drop(segment)
+    segment.index = SegmentIndex() if segment is loaded.active else None
+    segment.rebuild_index = True
+
+
+def _keep_indexes(context: LogContext, loaded: LoadedLog, segments: list[Segment]) -> None:
+    for segment in segments:
+        if segment is not loaded.active:
+            context.index_memory.touch(segment)
+
+
+def _first_batch(
+    timestamp: int, start: int, upper_bound: int, context: LogContext, segments: list[Segment], interval: int
+) -> Candidate | None:
+    """On a thread: the first batch with offsets in start..upper_bound that reaches the timestamp."""
+    for number, segment in enumerate(segments):
+        following = segments[number + 1].base_offset if number + 1 < len(segments) else upper_bound
+        if following <= start or segment.written_position == 0:
+            continue
+        if segment.base_offset >= upper_bound:
+            break
+        index = _ensure_index(context, segment, interval)
+        if segment.max_timestamp < timestamp:
+            continue
+        found = _with_index(
+            segment, index, partial(_first_in, context, segment, timestamp, start, upper_bound)
+        )
+        if found is not None:
+            return found
+    return None
+
+
+def _first_in(
+    context: LogContext, segment: Segment, timestamp: int, start: int, upper_bound: int, index: SegmentIndex
+) -> Candidate | None:
+    earlier = index.time_before(timestamp)
+    if earlier is not None:
+        _check_time(context, segment, index, earlier)
+        start = max(start, segment.base_offset + earlier[1] + 1)
+    for position, header in _headers_from(context, segment, index, start):
+        if header.base_offset >= upper_bound:
+            return None
+        if header.last_offset >= start and (segment.headers_lie or header.max_timestamp >= timestamp):
+            return Candidate(_batch_at(context, segment, position, header.size_bytes), header.last_offset + 1)
+    return None
+
+
+def _batch_at(context: LogContext, segment: Segment, position: int, size: int) -> bytes:
+    """Raises BatchDamaged when a frame does not open, KeyUnavailable."""
+    stored = context.cache.get(segment.data).read(size + segment.overhead, position)
+    sealed = segment.sealed
+    assert sealed is not UNREAD
+    if sealed is None:
+        return stored
+    return b"".join(open_at(segment.seal or context.seal_of(sealed), position, memoryview(stored)))
+
+
+def _latest_batch(
+    start: int, upper_bound: int, context: LogContext, segments: list[Segment], interval: int
+) -> Candidate | None:
+    """On a thread: the first batch with the largest timestamp among those below `upper_bound`."""
+    best: tuple[int, Segment, int] | None = None
+    for segment in segments:
+        if segment.base_offset >= upper_bound or segment.written_position == 0:
+            continue
+        index = _ensure_index(context, segment, interval)
+        search = partial(_latest_in, context, segment, start, upper_bound)
+        timestamp, offset = _with_index(segment, index, search)
+        if timestamp >= 0 and (best is None or timestamp > best[0]):
+            best = timestamp, segment, offset
+    if best is None:
+        return None
+    timestamp, segment, offset = best
+    index = _ensure_index(context, segment, interval)
+    return _with_index(segment, index, partial(_first_in, context, segment, timestamp, offset, upper_bound))
+
+
+def _latest_in(
+    context: LogContext, segment: Segment, start: int, upper_bound: int, index: SegmentIndex
+) -> tuple[int, int]:
+    """(largest timestamp, last offset of its batch) within bounds; walks only where the index cannot tell."""
+    if start <= segment.max_timestamp_offset < upper_bound:
+        return segment.max_timestamp, segment.max_timestamp_offset
+    known = index.latest_time_before(upper_bound - segment.base_offset)
+    best = (-1, -1)
+    if known is not None and known[1] + segment.base_offset >= start:
+        _check_time(context, segment, index, known)
+        best = known[0], known[1] + segment.base_offset
+    for _, header in _headers_from(context, segment, index, max(start, best[1], segment.base_offset)):
+        if header.last_offset >= upper_bound:
+            break
+        if header.last_offset >= start and header.max_timestamp > best[0]:
+            best = header.max_timestamp, header.last_offset
+    return best
+
+
+def _with_index(segment: Segment, index: SegmentIndex, search: Callable[[SegmentIndex], T]) -> T:
+    """Search with the index, or from the segment's beginning when the index turns out to be wrong."""
+    try:
+        return search(index)
+    except (IndexWrong, BatchDamaged):
+        segment.rebuild_index = True
+        return search(SegmentIndex())
+
+
+def _headers_from(
+    context: LogContext, segment: Segment, index: SegmentIndex, offset: int
+) -> Iterator[tuple[int, BatchHeader]]:
+    """Headers from a batch at or before `offset` on. Raises IndexWrong unless it is what was indexed."""
+    position, relative = index.entry_before(max(0, offset - segment.base_offset))
+    for at, header in headers_from(context.cache, segment, position):
+        if at == position and relative >= 0 and header.last_offset != segment.base_offset + relative:
+            raise IndexWrong
+        yield at, header
+
+
+def _check_time(context: LogContext, segment: Segment, index: SegmentIndex, entry: tuple[int, int]) -> None:
+    """Raises IndexWrong unless there is a batch with the timestamp and last offset of a time entry."""
+    timestamp, relative = entry
+    offset = segment.base_offset + relative
+    for _, header in _headers_from(context, segment, index, offset):
+        if header.last_offset >= offset:
+            if header.last_offset == offset and (segment.headers_lie or header.max_timestamp == timestamp):
+                return
+            break
+    raise IndexWrong
+
+
+def _ensure_index(context: LogContext, segment: Segment, interval: int) -> SegmentIndex:
+    """The index; kept by the caller, as the memory it is in may be taken back at any time."""
+    index = segment.index
+    if index is None or segment.max_timestamp == UNKNOWN_TIMESTAMP:
+        index = load_index(context.files, context.cache, segment, interval)
+    return index

@@ -1,0 +1,646 @@
+"""What one partition has on disk: its segments with their indexes, its epochs, producers and notes.
+
+After a clean shutdown a store is only a few numbers until it is first used; then its directory is opened
+(`LoadedLog`). `writer.LogWriter` adds to it and `reader.LogReader` reads it. Its offsets are in this order:
+`log_start <= recovery_point <= durable_end <= written_end <= log_end`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+from uuid import UUID
+
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import RivvenError, StorageFailed
+from rivven.log import (
+    compaction_swap,
+    partition_notes,
+    plain_history,
+)
+from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted, PartitionKey
+from rivven.log.clean_opening import open_clean
+from rivven.log.compaction import ClosedSegment
+from rivven.log.compaction_swap import PreparedSegment
+from rivven.log.context import LogContext
+from rivven.log.descriptors import is_shortage
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.files import NO_SPACE, File, Files, PatientFiles
+from rivven.log.hot_tail import HotTail
+from rivven.log.partition_files import Opened, OpenPlan
+from rivven.log.partition_notes import PartitionNotes, save_if_possible
+from rivven.log.producers import ProducerEntry, Producers
+from rivven.log.scanning import BatchDamaged
+from rivven.log.segment import UNKNOWN_TIMESTAMP, DirtyFiles, Segment
+from rivven.log.segment_index import companions
+from rivven.log.segment_kind import PlainRefused, learn
+from rivven.log.threads import on_worker
+
+_log = logging.getLogger("rivven.log")
+
+POSITIONS_MAX = 64
+"""Remembered ends of earlier reads per partition: as many consumers follow it without an index lookup."""
+
+
+class FullSegment:
+    """A full segment whose last bytes or index files are not written yet. Producers are those at its end."""
+
+    __slots__ = ("end_offset", "failed", "segment", "snapshot", "submitted")
+
+    def __init__(self, segment: Segment, end_offset: int, snapshot: bytes) -> None:
+        self.segment = segment
+        self.end_offset = end_offset
+        self.snapshot = snapshot
+        self.submitted = False
+        self.failed = False
+
+
+class LoadedLog:
+    """`segments` ascend and are never empty; the last one is active, its index always in memory."""
+
+    __slots__ = (
+        "directory_dirty",
+        "dirty",
+        "epochs",
+        "finishing",
+        "never_plain",
+        "notes",
+        "notes_saved",
+        "positions",
+        "producers",
+        "replacing",
+        "saved_recovery_point",
+        "saved_start",
+        "segments",
+        "touched",
+    )
+
+    def __init__(
+        self,
+        segments: list[Segment],
+        producers: Producers,
+        epochs: LeaderEpochs,
+        dirty: DirtyFiles,
+        notes: PartitionNotes,
+    ) -> None:
+        self.segments = segments
+        self.producers = producers
+        self.epochs = epochs
+        self.dirty = dirty
+        """Files with bytes that no round has begun to sync."""
+        self.notes = notes
+        """What the partition's directory tells about its segments."""
+        self.notes_saved = True
+        """No change of the notes has failed to reach the disk, or is on its way there."""
+        self.directory_dirty = False
+        self.finishing: list[FullSegment] = []
+        """In order of offsets."""
+        self.positions: dict[int, tuple[Segment, int]] = {}
+        self.saved_recovery_point = 0
+        """Of the recovery point, what the checkpoint on disk says."""
+        self.saved_start = 0
+        """Of the log start, the same: files are removed below it only."""
+        self.replacing = False
+        """Compaction is exchanging segments: none may be deleted meanwhile."""
+        self.never_plain = False
+        """The directory has the mark of `plain_history`."""
+        self.touched = False
+        """Index and producers differ from what a clean shutdown left on disk."""
+
+    @property
+    def active(self) -> Segment:
+        return self.segments[-1]
+
+    def number_of(self, offset: int) -> int:
+        """Index of the segment whose range holds the offset (the first for offsets before it)."""
+        at = bisect_right(self.segments, offset, key=_base) - 1
+        return max(at, 0)
+
+    def end_of(self, number: int, log_end_offset: int) -> int:
+        """The offset after the last one a segment may hold."""
+        following = number + 1
+        return self.segments[following].base_offset if following < len(self.segments) else log_end_offset
+
+    def locate(self, offset: int) -> tuple[int, int, int] | None:
+        """(number of the segment, position to scan forward from, last offset an index claims for it or -1).
+
+        None when the segment's index is not in memory.
+        """
+        known = self.positions.get(offset)
+        number = self.number_of(offset)
+        if known is not None:
+            segment, position = known
+            if segment is self.segments[number]:
+                return number, position, -1
+            if number and segment is self.segments[number - 1]:
+                return number, 0, -1
+        segment = self.segments[number]
+        if offset <= segment.base_offset:
+            return number, 0, -1
+        if segment.index is None:
+            return None
+        position, relative = segment.index.entry_before(offset - segment.base_offset)
+        return number, position, relative + segment.base_offset if relative >= 0 else -1
+
+    def remember(self, offset: int, segment: Segment, position: int) -> None:
+        """The batch at or after `offset` begins at this position."""
+        positions = self.positions
+        if offset not in positions and len(positions) >= POSITIONS_MAX:
+            del positions[next(iter(positions))]
+        positions[offset] = (segment, position)
+
+    def approximate_position(self, offset: int) -> tuple[int, int]:
+        """Like `locate`, but the beginning of the segment will do where nothing better is in memory."""
+        found = self.locate(offset)
+        return (self.number_of(offset), 0) if found is None else found[:2]
+
+
+def _base(segment: Segment) -> int:
+    return segment.base_offset
+
+
+class SegmentInfo(NamedTuple):
+    """One segment. `topic_key_id` None: plain, or nothing in it yet (then `stored_bytes` is 0)."""
+
+    base_offset: int
+    end_offset: int
+    path: str
+    stored_bytes: int
+    topic_key_id: bytes | None
+
+
+class LogStore:
+    """The stored state of one partition. It belongs to the event loop."""
+
+    __slots__ = (
+        "config",
+        "context",
+        "deleted",
+        "durable_end",
+        "failure_listener",
+        "high_watermark",
+        "hot_tail",
+        "leader_epoch",
+        "loaded",
+        "log_end_offset",
+        "log_start_offset",
+        "offline_reason",
+        "oldest_timestamp",
+        "partition",
+        "progress_listener",
+        "size_bytes",
+        "topic_id",
+        "written_end",
+    )
+
+    def __init__(
+        self, context: LogContext, topic_id: UUID, partition: int, config: TopicConfig, saved: CheckpointEntry
+    ) -> None:
+        """A log that a clean shutdown left as `saved` says; nothing is opened."""
+        self.context = context
+        self.topic_id = topic_id
+        self.partition = partition
+        self.config = config
+        self.log_start_offset = saved.log_start_offset
+        self.log_end_offset = self.written_end = self.durable_end = saved.log_end_offset
+        self.leader_epoch = saved.leader_epoch
+        self.size_bytes = saved.size_bytes
+        self.oldest_timestamp = saved.oldest_timestamp
+        """Largest timestamp in the oldest segment when nothing is loaded; -1 unknown."""
+        self.offline_reason: str | None = None
+        self.deleted = False
+        self.progress_listener: Callable[[LogStore], None] | None = None
+        """Called on the loop whenever the acknowledgeable end or the log start moved, or the log went
+        offline."""
+        self.failure_listener: Callable[[LogStore, int, RivvenError], None] | None = None
+        """Called on the loop when appends that had returned could not be written: nothing from this offset
+        on happened, the log ends there again and stays online. Whoever waits for more waits in vain."""
+        self.hot_tail: HotTail | None = None
+        """The newest batches of sealed segments; the writer makes it."""
+        self.loaded: LoadedLog | None = None
+        """What is in memory, None before the first use."""
+        self.high_watermark: Callable[[], int] = _nothing_committed
+        """The owner of the log hands this in, because only the owner knows what other replicas have."""
+
+    def __repr__(self) -> str:
+        return (
+            f"PartitionLog({self.topic_id}-{self.partition}, {self.log_start_offset}..{self.log_end_offset})"
+        )
+
+    # -- what it is ------------------------------------------------------------------------------------------
+
+    @property
+    def key(self) -> PartitionKey:
+        return self.topic_id, self.partition
+
+    @property
+    def path(self) -> str:
+        """Directory of this partition."""
+        return f"{self.context.partitions_path}/{self.topic_id}-{self.partition}"
+
+    @property
+    def online(self) -> bool:
+        return self.offline_reason is None
+
+    @property
+    def acknowledgeable_end(self) -> int:
+        """Offsets below may be acknowledged and read: durable, or only written under relaxed flushing."""
+        return self.durable_end if self.config.flush_messages == 1 else self.written_end
+
+    @property
+    def committed_end(self) -> int:
+        """The high watermark as far as this disk has it. Nothing above is deleted or rewritten."""
+        return min(self.high_watermark(), self.acknowledgeable_end)
+
+    @property
+    def disk_bytes(self) -> int:
+        """What its files take, with what recovery has put aside."""
+        noted = self.context.durable_ends.get(self.key)
+        return self.size_bytes + (0 if noted is None else noted.kept_bytes)
+
+    @property
+    def recovery_point(self) -> int:
+        """Everything below is durable, indexes of full segments included."""
+        loaded = self.loaded
+        if loaded is not None and loaded.finishing:
+            return min(self.durable_end, loaded.finishing[0].segment.base_offset)
+        return self.durable_end
+
+    @property
+    def checkpoint_entry(self) -> CheckpointEntry:
+        """What the directory's checkpoint should say about this log."""
+        return CheckpointEntry(
+            self.leader_epoch,
+            self.log_start_offset,
+            max(self.recovery_point, self.log_start_offset),
+            self.log_end_offset,
+            self.size_bytes,
+            self.oldest_timestamp,
+        )
+
+    def checkpoint_saved(self, entry: CheckpointEntry) -> None:
+        """Learn that this entry is on the disk."""
+        if self.loaded is not None:
+            self.loaded.saved_recovery_point = entry.recovery_point
+            self.loaded.saved_start = entry.log_start_offset
+
+    def check_usable(self) -> None:
+        """Raises KAFKA_STORAGE_ERROR while offline or being deleted."""
+        if self.offline_reason is not None:
+            raise StorageFailed("the log of this partition is offline")
+        if self.deleted:
+            raise StorageFailed("the log of this partition is being deleted")
+
+    def segments_view(self) -> list[SegmentInfo]:
+        """List the segments, reading the headers not known yet. Raises KAFKA_STORAGE_ERROR."""
+        loaded = self.usable()
+        found = []
+        for number, segment in enumerate(loaded.segments):
+            try:
+                sealed = learn(self.context.cache, segment) if segment.end_position else None
+            except PlainRefused as forged:
+                self.take_offline(f"{segment.data.path}, {forged}")
+                raise StorageFailed("the log of this partition is offline") from forged
+            except (BatchDamaged, OSError) as error:
+                self.context.log_error(f"{segment.data.path}: {error}")
+                raise StorageFailed("the log of this partition cannot be read") from error
+            end_offset = loaded.end_of(number, self.log_end_offset)
+            key_id = None if sealed is None else sealed.topic_key_id
+            found.append(
+                SegmentInfo(segment.base_offset, end_offset, segment.data.path, segment.end_position, key_id)
+            )
+        return found
+
+    @property
+    def plaintext_history(self) -> bool:
+        """Whether anything of this partition may ever have been stored unsealed. It reads the disk."""
+        try:
+            return plain_history.had_plain(self.context.files.list(self.path), self.log_end_offset)
+        except OSError:
+            return True
+
+    def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
+        """OffsetForLeaderEpoch: (largest epoch <= `epoch`, its end offset), (-1, -1) when unknown."""
+        if epoch == self.leader_epoch:
+            return epoch, self.log_end_offset
+        return self.usable().epochs.end_offset(epoch, self.log_end_offset)
+
+    def epoch_for_offset(self, offset: int) -> int:
+        """The leader epoch the batch at `offset` carries."""
+        if self.leader_epoch == 0:
+            return 0
+        return self.usable().epochs.epoch_for(offset)
+
+    def active_producers(self) -> list[tuple[int, ProducerEntry]]:
+        """(producer id, state) of every producer remembered."""
+        return list(self.usable().producers)
+
+    # -- opening and ending ----------------------------------------------------------------------------------
+
+    def open_plan(self, saved: CheckpointEntry, *, synced: bool = False) -> OpenPlan:
+        """How to open a log now, `saved` being the checkpoint's word; `synced` as `OpenPlan` has it."""
+        context = self.context
+        noted = context.durable_ends.get(self.key)
+        durable_end = 0 if noted is None else noted.durable_end
+        return OpenPlan(
+            self.path,
+            saved,
+            self.config.index_interval_bytes,
+            context.limits.producers_per_partition,
+            context.clock.now_ms(),
+            None if durable_end == UNKNOWN_END else durable_end,
+            synced,
+            self.config.encryption_enabled,
+            context.only_sealed(self.topic_id),
+            self.config.compacted,
+        )
+
+    def adopt(self, opened: Opened) -> None:
+        """Take over what opening the directory found."""
+        dirty = DirtyFiles(self.context.pins, self.context.cache)
+        loaded = LoadedLog(opened.segments, opened.producers, opened.epochs, dirty, opened.notes)
+        loaded.touched = opened.touched
+        loaded.never_plain = opened.never_plain
+        self.loaded = loaded
+        self.log_start_offset = opened.log_start_offset
+        self.log_end_offset = self.written_end = self.durable_end = opened.log_end_offset
+        self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)
+        self.size_bytes = sum(segment.written_position for segment in loaded.segments)
+        loaded.epochs.cut_start(self.log_start_offset)
+        loaded.saved_recovery_point = loaded.saved_start = self.log_start_offset
+        self.context.durable_ends.put(self.key, Noted(self.durable_end, opened.kept_bytes))
+        if not opened.noted:  # an older version wrote this partition
+            self.context.in_background(partial(save_if_possible, self.context.files, self.path, opened.notes))
+
+    def usable(self) -> LoadedLog:
+        """The open log; raises KAFKA_STORAGE_ERROR when it is offline or cannot be opened."""
+        if self.offline_reason is not None or self.deleted:
+            self.check_usable()
+        loaded = self.loaded
+        if loaded is None:
+            self._open_clean()
+            loaded = self.loaded
+            assert loaded is not None
+        return loaded
+
+    def _open_clean(self) -> None:
+        """Open what a clean shutdown left. A lasting failure takes the log offline."""
+        context = self.context
+        try:
+            self.adopt(open_clean(context.files, context.cache, self.open_plan(self.checkpoint_entry)))
+        except (OSError, StorageFailed) as error:
+            if is_shortage(error):  # the next use finds one: nothing is wrong with the log
+                raise StorageFailed("the broker is out of file descriptors") from error
+            self.take_offline(str(error))
+            raise StorageFailed("the log of this partition is offline") from error
+
+    def take_offline(self, reason: str) -> None:
+        """Answer nothing more from this log until the next start."""
+        if self.offline_reason is None:
+            self.offline_reason = reason
+            _log.error("partition %s-%d is offline: %s", self.topic_id, self.partition, reason)
+            self.drop_decrypted()
+            self.tell_progress()
+
+    def delete(self) -> None:
+        """Answer nothing more from this log and close its files, so that their space becomes free."""
+        self.deleted = True
+        self.drop_decrypted()
+        loaded = self.loaded
+        if loaded is not None:
+            self.forget(loaded, loaded.segments)
+        self.tell_progress()
+
+    def drop_decrypted(self) -> None:
+        """Forget what is kept open of sealed segments, and their keys."""
+        if self.hot_tail is not None:
+            self.hot_tail.clear()
+        for segment in self.loaded.segments if self.loaded is not None else ():
+            segment.seal = None
+
+    def tell_progress(self) -> None:
+        """An end, the start or the state moved."""
+        if self.progress_listener is not None:
+            self.progress_listener(self)
+
+    def refused(self, error: OSError, action: str) -> StorageFailed:
+        """The failure to answer with; the reason goes to the broker's log."""
+        self.context.log_error(f"{self!r}: cannot {action}: {error}")
+        return self.context.refused(error)
+
+    # -- notes -----------------------------------------------------------------------------------------------
+
+    async def save_file(self, save: Callable[[Files, str], None], action: str) -> None:
+        """Run `save(files, directory)` on a thread, after earlier ones. Raises KAFKA_STORAGE_ERROR."""
+        context = self.context
+        job = partial(save, PatientFiles(context.files, context.cache), self.path)
+        try:
+            await on_worker(context.threads, context.janitor, job)
+        except OSError as error:
+            if self.deleted:
+                return  # its directory was renamed meanwhile, and goes
+            if error.errno not in NO_SPACE:
+                context.committer.fail(error)
+            raise self.refused(error, action) from error
+
+    async def change_notes(self, loaded: LoadedLog, notes: PartitionNotes) -> None:
+        """Use these notes at once and wait until they are durable. Raises KAFKA_STORAGE_ERROR."""
+        loaded.notes, loaded.notes_saved = notes, False
+        await self.save_file(partial(partition_notes.save, notes=notes), "write notes")
+        loaded.notes_saved = loaded.notes_saved or notes is loaded.notes
+
+    # -- removing segments -----------------------------------------------------------------------------------
+
+    def advance_start(self, offset: int) -> None:
+        """Let the log start at `offset`, unless it starts later. `save_start` makes that durable."""
+        if offset > self.log_start_offset:
+            self.usable().epochs.cut_start(offset)
+            self.log_start_offset = offset
+            self.tell_progress()
+
+    async def save_start(self) -> None:
+        """Wait until the checkpoint and the notes on disk have the log start. Raises KAFKA_STORAGE_ERROR."""
+        await self.context.checkpoints.save(self)
+        loaded, start = self.usable(), self.log_start_offset
+        if not loaded.notes_saved or loaded.notes.log_start_offset < start:
+            await self.change_notes(loaded, loaded.notes.starting_at(start))
+        self.check_usable()
+
+    def remove_below_start(self) -> int:
+        """Remove the segments that lie wholly below the log start, and return the bytes freed."""
+        loaded = self.usable()
+        if loaded.replacing:
+            return 0
+        freed = 0
+        gone: list[Segment] = []
+        # Not below a start that could not be saved: after a crash it would look like a loss.
+        start = min(self.log_start_offset, loaded.saved_start)
+        while len(loaded.segments) > 1 and loaded.segments[1].base_offset <= start:
+            segment = loaded.segments.pop(0)
+            freed += segment.end_position
+            gone.append(segment)
+        if gone:
+            self.size_bytes -= freed
+            self._discard(loaded, gone)
+        return freed
+
+    def forget(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
+        """Keep nothing in memory for these segments, nor their files open."""
+        for segment in segments:
+            segment.retired = True
+            loaded.dirty.discard(segment)
+            self.context.cache.drop(segment.data)
+            self.context.index_memory.drop(segment)
+        loaded.finishing = [full for full in loaded.finishing if not full.segment.retired]
+
+    def _discard(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
+        """Remove the files after file.delete.delay.ms, or at once when the disk is nearly full."""
+        context = self.context
+        self.forget(loaded, segments)
+        paths = [path for segment in segments for path in (segment.data.path, *companions(segment))]
+        context.janitor.submit(partial(_rename_away, context.files, paths))
+        remove = partial(_remove_all, context.files, [f"{path}.deleted" for path in paths])
+        delay_ms = self.config.file_delete_delay_ms if context.accepting else 0
+        context.threads.later(delay_ms / 1000, partial(context.in_background, remove))
+
+    # -- replacing segments ----------------------------------------------------------------------------------
+
+    def closed_segments(self) -> list[ClosedSegment]:
+        """The oldest segments that may be rewritten: closed, durable and below the high watermark."""
+        loaded = self.usable()
+        # Recovery accepts gaps in the offsets only below the recovery point that is on the disk.
+        bound = min(self.committed_end, loaded.saved_recovery_point)
+        segments = []
+        for number, segment in enumerate(loaded.segments[:-1]):
+            end = loaded.end_of(number, self.log_end_offset)
+            if end > bound:
+                break
+            segments.append(
+                ClosedSegment(
+                    segment.base_offset,
+                    end,
+                    segment.data.path,
+                    segment.written_position,
+                    segment.first_timestamp,
+                    max(segment.max_timestamp, -1),
+                    segment.holes,
+                )
+            )
+        return segments
+
+    async def replace_segments(self, old: Sequence[int], prepared: PreparedSegment) -> bool:
+        """Put a rewritten segment in place of those with these base offsets; False when they are gone.
+
+        Once begun, the exchange is completed even if the caller is cancelled.
+        """
+        if self.deleted or not self.online:
+            return False
+        if not prepared.sealed and not self.context.may_begin_plain(self.topic_id):
+            return False  # written while the topic was to be plain, which it is no more
+        loaded = self.usable()
+        replaced = _segments_with(loaded, old, prepared)
+        if not replaced or loaded.replacing:
+            return False
+        loaded.replacing = True
+        return await self.context.to_its_end(self._replace(loaded, replaced, prepared))
+
+    async def _replace(
+        self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment
+    ) -> bool:
+        context = self.context
+        # A swap must be finished once it is begun. One left behind would replace newer segments.
+        files = PatientFiles(context.files, context.cache)
+        finish = partial(compaction_swap.finish, files, self.path, prepared.base_offset, prepared.end_offset)
+        base, end = prepared.base_offset, prepared.end_offset
+        try:
+            # Before the exchange: what it leaves out at its end must not look like a loss after a crash.
+            await self.change_notes(loaded, loaded.notes.with_reach(base, end))
+            file = await on_worker(
+                context.threads, context.janitor, partial(_commit, files, self.path, prepared)
+            )
+            new = self._switch(loaded, replaced, prepared)
+            # Until the swap is finished, the names of the segment and its indexes mean the old files.
+            new.data.pinned = file
+            await on_worker(context.threads, context.janitor, finish)
+            new.data.pinned = None
+            new.rebuild_index = False
+            if loaded.notes.given_up:
+                bases = [segment.base_offset for segment in replaced]
+                with contextlib.suppress(StorageFailed):  # notes that do not fit the file are ignored
+                    await self.change_notes(loaded, loaded.notes.without(bases))
+        except StorageFailed as error:
+            context.log_error(f"{self!r}: segments are not exchanged: {error}")
+            return False
+        except OSError as error:
+            if error.errno in NO_SPACE and context.files.exists(prepared.path):
+                context.log_error(f"{self!r}: no room to exchange segments, the old ones stay: {error}")
+            elif not self.deleted:  # deletion renames the directory under us
+                context.committer.fail(error)
+            return False
+        finally:
+            loaded.replacing = False
+        return True
+
+    def _switch(self, loaded: LoadedLog, replaced: Sequence[Segment], prepared: PreparedSegment) -> Segment:
+        new = Segment(self.path, prepared.base_offset, prepared.size_bytes)
+        new.only_sealed = self.context.only_sealed(self.topic_id)
+        new.max_timestamp = UNKNOWN_TIMESTAMP
+        new.rebuild_index = True
+        first = loaded.segments.index(replaced[0])
+        loaded.segments[first : first + len(replaced)] = [new]
+        loaded.positions.clear()
+        for segment in replaced:
+            segment.retired = True
+            self.size_bytes -= segment.end_position
+            self.context.cache.drop(segment.data)
+            self.context.index_memory.drop(segment)
+        self.size_bytes += prepared.size_bytes
+        if self.hot_tail is not None and self.config.compacted:
+            self.hot_tail.clear()  # records in it may be among those that compaction has removed
+        return new
+
+
+def _nothing_committed() -> int:
+    return 0
+
+
+def _segments_with(loaded: LoadedLog, old: Sequence[int], prepared: PreparedSegment) -> list[Segment]:
+    """The closed segments with these base offsets, empty unless all are there, one after the other."""
+    bases = [segment.base_offset for segment in loaded.segments[:-1]]
+    if not old or old[0] not in bases:
+        return []
+    first = bases.index(old[0])
+    last = first + len(old)
+    if bases[first:last] != list(old) or loaded.segments[last].base_offset != prepared.end_offset:
+        return []
+    return loaded.segments[first:last]
+
+
+def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
+    """Open the new segment, then make it the one that counts: the open file outlives all renames."""
+    file = files.open(prepared.path, "write")
+    compaction_swap.commit(files, directory, prepared)
+    return file
+
+
+def _rename_away(files: Files, paths: Sequence[str]) -> None:
+    """Names first: a later segment may need the same one. The next start removes what a crash leaves."""
+    for path in paths:
+        try:
+            if files.exists(path):
+                files.rename(path, f"{path}.deleted")
+        except OSError as error:
+            _log.warning("%s: not renamed: %s", path, error)
+
+
+def _remove_all(files: Files, paths: Sequence[str]) -> None:
+    for path in paths:
+        try:
+            if files.exists(path):
+                files.remove(path)
+        except OSError as error:
+            _log.warning("%s: not removed: %s", path, error)

@@ -1,0 +1,762 @@
+"""Writing one partition's log: appending batches, rolling segments and committing them.
+
+A batch gets its place at once. It is written on the event loop unless it is large, the disk is slow, or its
+file is being synced (such a write has stalled for 126 ms). Then it waits in the `WriteQueue`. A write that
+fails is cut back to the last whole batch, and everything placed behind it is taken back.
+
+An encrypted log without a key accepts nothing. Batches are sealed on the loop right before they are written,
+because sealing holds the interpreter lock and a second thread would only add waiting.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
+
+from rivven.config.settings import LONG_MAX
+from rivven.errors import StorageFailed
+from rivven.log import (
+    plain_history,
+)
+from rivven.log.committer import NOTHING, SyncPlan
+from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
+from rivven.log.files import VECTORS_MAX, Buffer, File, FileCache
+from rivven.log.frame_buffers import FrameBuffers
+from rivven.log.hot_tail import HotTail
+from rivven.log.index import SegmentIndex
+from rivven.log.producer_snapshots import encode_snapshot, save_snapshot
+from rivven.log.producers import ProducerEntry
+from rivven.log.sealing import (
+    FRAME_CLEAR_BYTES,
+    FRAME_OVERHEAD_BYTES,
+    SEALS_MAX,
+    SEGMENT_HEADER_BYTES,
+    KeyUnavailable,
+    Seal,
+    SegmentHeader,
+    new_nonces,
+    seal_into,
+)
+from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
+from rivven.log.segment_index import index_paths, save_index
+from rivven.log.store import FullSegment, LoadedLog, LogStore
+from rivven.log.threads import Cancellable
+from rivven.records.batch import BatchHeader, patch_log_append_time, patch_offset_and_epoch
+
+_log = logging.getLogger("rivven.log")
+
+
+class Appended(NamedTuple):
+    """Where a batch is. A duplicate has its original's place and waits until that is acknowledgeable."""
+
+    base_offset: int
+    last_offset: int
+    log_append_time_ms: int
+    duplicate: bool
+
+
+class LogWriter:
+    """Changes the end of one log, and takes part in commit rounds for it. It belongs to the event loop."""
+
+    __slots__ = (
+        "_context",
+        "_flush_timer",
+        "_queue",
+        "_store",
+        "_sync_target",
+        "_unsynced_records",
+        "syncing",
+    )
+
+    def __init__(self, store: LogStore) -> None:
+        self._store = store
+        self._context = store.context
+        self._queue = WriteQueue(store.context, self)
+        self._flush_timer: Cancellable | None = None
+        self._sync_target = 0
+        self._unsynced_records = 0
+        self.syncing = False
+
+    # -- appending -------------------------------------------------------------------------------------------
+
+    def append(
+        self, batch: memoryview, header: BatchHeader, now_ms: int, *, internal: bool = False
+    ) -> Appended:
+        """Give a validated batch the next offsets and place it at the end, as a leader does.
+
+        `batch` is writable and stamped in place; a reference is kept until it is written. `internal` appends
+        go on when free space is below the reserve. Raises OUT_OF_ORDER_SEQUENCE_NUMBER,
+        INVALID_PRODUCER_EPOCH, KAFKA_STORAGE_ERROR; then nothing was appended.
+        """
+        store = self._store
+        loaded = store.usable()
+        if not self._context.accepting:
+            self._context.check_room(store.path, internal=internal)
+        if header.producer_id >= 0:
+            sent = loaded.producers.check(header)
+            if sent is not None:
+                return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
+        base, stamped = store.log_end_offset, -1
+        if store.config.message_timestamp_type == "LogAppendTime":
+            patch_log_append_time(batch, now_ms)
+            stamped = now_ms
+        patch_offset_and_epoch(batch, base, store.leader_epoch)
+        self._place(loaded, batch, header, base, stamped, now_ms)
+        return Appended(base, base + header.last_offset_delta, stamped, False)
+
+    def _place(
+        self, loaded: LoadedLog, batch: memoryview, header: BatchHeader, base: int, stamped: int, now_ms: int
+    ) -> None:
+        """Write or queue a batch whose bytes are final. `stamped` is its log append time, or -1."""
+        store = self._store
+        config, producer_id = store.config, header.producer_id
+        last = base + header.last_offset_delta
+        size = header[1] + 12 + (FRAME_OVERHEAD_BYTES if config.encryption_enabled else 0)
+        segment = loaded.segments[-1]
+        if not self._continues(segment, size, last, now_ms):
+            segment = self._segment_for(loaded, last, now_ms)
+            if segment.seal is not None:
+                size += SEGMENT_HEADER_BYTES
+        timestamp = header.max_timestamp if stamped < 0 else stamped
+        queued = self._write(loaded, Queued(batch, segment, size, last + 1))
+        before = (segment.max_timestamp, segment.max_timestamp_offset, segment.unindexed_bytes)
+        segment.note(last, size, timestamp, config.index_interval_bytes)
+        old = loaded.producers.record(header, base, stamped, now_ms) if producer_id >= 0 else None
+        store.log_end_offset = last + 1
+        store.size_bytes += size
+        loaded.touched = True
+        if queued is None:
+            segment.written_position = segment.end_position
+            self._wrote(last + 1, header[12])
+        else:
+            queued.record_count = header[12]
+            queued.producer_id = producer_id
+            queued.old_entry = old
+            queued.segment_before = before
+            self._queue.put(queued)
+
+    def _write(self, loaded: LoadedLog, batch: Queued) -> Queued | None:
+        """Write now, or return what to queue. Raises KAFKA_STORAGE_ERROR, with the file as it was."""
+        context = self._context
+        segment = batch.segment
+        segment.seals += 1
+        if (
+            batch.size >= context.limits.thread_write_bytes
+            or context.slow
+            or not self._queue.idle
+            or self.disturbed
+        ):
+            return batch
+        try:
+            file = context.cache.get(segment.data)
+        except OSError as error:
+            raise self._store.refused(error, "open a segment") from error
+        started = context.clock.monotonic()
+        try:
+            write_one(file, context.frames, batch)
+        except WriteFailed as failure:
+            if failure.fatal:
+                context.committer.fail(failure.error)
+            raise self._store.refused(failure.error, "write") from failure
+        if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
+            context.note_slow_write()
+        if segment not in loaded.dirty:
+            loaded.dirty.add(segment, file)
+        if batch.plain:
+            self._keep_hot(batch)
+        return None
+
+    def _keep_hot(self, batch: Queued) -> None:
+        """A sealed batch is in the file: consumers at the end get it without opening it."""
+        store = self._store
+        if store.deleted or not store.online:
+            return
+        if store.hot_tail is None:
+            store.hot_tail = HotTail(self._context.hot_memory)
+        store.hot_tail.add(batch.next_offset, batch.plain, len(batch.buffer))
+
+    def _wrote(self, written_end: int, record_count: int) -> None:
+        """The file holds everything below `written_end` now."""
+        store = self._store
+        store.written_end = written_end
+        committer = self._context.committer
+        if store.config.flush_messages == 1:
+            committer.mark_dirty(self)
+            return
+        self._unsynced_records += record_count
+        if self._unsynced_records >= store.config.flush_messages:
+            committer.mark_dirty(self)
+        elif self._flush_timer is None and store.config.flush_ms < LONG_MAX:
+            self._flush_timer = self._context.threads.later(store.config.flush_ms / 1000, self._flush_due)
+        store.tell_progress()
+
+    def _flush_due(self) -> None:
+        self._flush_timer = None
+        self._context.committer.mark_dirty(self)
+
+    def cancel_flush(self) -> None:
+        """Stop the timer of flush.ms, because the log is deleted."""
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+
+    # -- rolling ---------------------------------------------------------------------------------------------
+
+    def roll(self, now_ms: int) -> None:
+        """Begin a new segment unless the active one is empty. Raises KAFKA_STORAGE_ERROR."""
+        loaded = self._store.usable()
+        if loaded.active.end_position:
+            try:
+                self._roll(loaded, now_ms)
+            except OSError as error:
+                raise self._store.refused(error, "create a segment") from error
+            self._context.committer.mark_dirty(self)
+
+    def _continues(self, segment: Segment, size: int, last_offset: int, now_ms: int) -> bool:
+        """Whether a batch goes behind the last one in the active segment.
+
+        The segment must have room, be young enough, and be plain or sealed under the newest key as the topic
+        asks. Raises KAFKA_STORAGE_ERROR when its key is not available.
+        """
+        store = self._store
+        config = store.config
+        if segment.end_position == 0 or not segment.takes(size, last_offset, config.segment_bytes):
+            return False
+        age_max = config.segment_ms
+        if config.max_compaction_lag_ms < age_max and "compact" in config.cleanup_policy:
+            age_max = config.max_compaction_lag_ms  # the active segment is never compacted
+        if now_ms - segment.first_append_ms >= age_max:
+            return False
+        header = segment.sealed
+        if not isinstance(header, SegmentHeader):
+            return not config.encryption_enabled
+        keys = self._context.keys
+        if not config.encryption_enabled or keys is None or segment.seals >= SEALS_MAX:
+            return False
+        if keys.newest(store.topic_id) != header.topic_key_id:
+            return False
+        if segment.seal is None:
+            # Written by an earlier process: at most so many frames are in it.
+            segment.seals = max(segment.seals, segment.end_position // FRAME_CLEAR_BYTES)
+            try:
+                segment.seal = self._context.seal_of(header)
+            except StorageFailed as error:
+                self._context.log_error(f"{store!r}: cannot seal: {error}")
+                raise
+        return True
+
+    def _segment_for(self, loaded: LoadedLog, last_offset: int, now_ms: int) -> Segment:
+        """Return an empty segment, sealed if the topic is. Raises KAFKA_STORAGE_ERROR, changing nothing."""
+        store = self._store
+        segment = loaded.active
+        seal = self._new_seal(segment)
+        if seal is None and not self._context.may_begin_plain(store.topic_id):
+            self._context.log_error(
+                f"{store!r}: no plain segment is begun, as the topic is marked as only sealed"
+            )
+            raise StorageFailed("the key store does not say yet that the topic may have plain segments")
+        try:
+            if segment.end_position or last_offset - segment.base_offset > RELATIVE_OFFSET_MAX:
+                segment = self._roll(loaded, now_ms)
+            else:
+                self._create_file(loaded, segment, now_ms)
+            if seal is None and loaded.never_plain:
+                plain_history.take_away(self._context.files, store.path)
+                loaded.never_plain, loaded.directory_dirty = False, True
+        except OSError as error:
+            raise self._store.refused(error, "create a segment") from error
+        segment.seal = seal
+        segment.sealed = None if seal is None else seal.header
+        segment.seals = 0
+        return segment
+
+    def _new_seal(self, active: Segment) -> Seal | None:
+        """What a new segment behind the active one is sealed with. Raises KAFKA_STORAGE_ERROR.
+
+        The key of what is in the active one has to be there: an older key store has older keys, and what is
+        sealed under those is lost when the right store comes back, which has dropped them.
+        """
+        store = self._store
+        if not store.config.encryption_enabled:
+            return None
+        keys = self._context.keys
+        try:
+            if keys is None:
+                raise KeyUnavailable("the topic is encrypted and this broker has no keys")
+            seal = Seal(*keys.create(store.topic_id, store.partition))
+            if active.end_position and isinstance(active.sealed, SegmentHeader):
+                keys.sealer(active.sealed)
+            return seal
+        except StorageFailed as error:
+            self._context.log_error(f"{store!r}: cannot seal: {error}")
+            raise
+
+    def _create_file(self, loaded: LoadedLog, segment: Segment, now_ms: int) -> None:
+        """Make the file of an empty segment unless it has one. Raises OSError."""
+        segment.first_append_ms = now_ms
+        if segment in loaded.dirty:
+            return
+        # An empty file may be left from before a restart, so the mode is not "new".
+        loaded.dirty.add(segment, self._context.cache.get(segment.data, "create"))
+        loaded.directory_dirty = True
+
+    def _roll(self, loaded: LoadedLog, now_ms: int) -> Segment:
+        """End the active segment and begin a new one. Raises OSError, with nothing changed."""
+        old = loaded.active
+        old.seal = None
+        new = Segment(self._store.path, self._store.log_end_offset)
+        new.index = SegmentIndex()
+        self._create_file(loaded, new, now_ms)
+        loaded.segments.append(new)
+        if old.end_position:
+            # The snapshot is taken here: later batches of the same producers must not be in it.
+            loaded.finishing.append(FullSegment(old, new.base_offset, encode_snapshot(loaded.producers)))
+            for full in loaded.finishing:
+                full.failed = False
+            self._finish_written(loaded)
+        return new
+
+    def _finish_written(self, loaded: LoadedLog) -> None:
+        """Save index and producers of full segments whose bytes are all in the file."""
+        for full in loaded.finishing:
+            segment = full.segment
+            if segment.written_position < segment.end_position:
+                break
+            if not full.submitted and not full.failed:
+                self._submit(loaded, full)
+
+    def _submit(self, loaded: LoadedLog, full: FullSegment) -> None:
+        index = full.segment.index
+        assert index is not None
+        full.submitted = True
+        full.segment.finish_index()
+        contents = (index.encode_offsets(), index.encode_times())
+        directory = self._store.path
+
+        def job() -> None:
+            error = None
+            try:
+                save_index(self._context.files, index_paths(full.segment), contents)
+                save_snapshot(self._context.files, directory, full.end_offset, full.snapshot)
+            except OSError as raised:
+                error = raised
+            self._context.threads.post(partial(self._finished, loaded, full, error))
+
+        self._context.janitor.submit(job)
+
+    def _finished(self, loaded: LoadedLog, full: FullSegment, error: OSError | None) -> None:
+        if error is not None:
+            if not self._store.deleted:
+                # The recovery point stays below this segment, and the next roll tries again.
+                _log.warning("%s: index not saved: %s", full.segment.data.path, error)
+            full.submitted = False
+            full.failed = True
+            return
+        if full in loaded.finishing:
+            loaded.finishing.remove(full)
+        self._context.checkpoints.note(self._store)
+        self._context.index_memory.touch(full.segment)
+
+    # -- results of queued writes ----------------------------------------------------------------------------
+
+    @property
+    def disturbed(self) -> bool:
+        """Whether a write on the loop might wait for a sync."""
+        return self.syncing or self._context.committer.covers_all
+
+    def batches_written(self, batches: Sequence[Queued]) -> None:
+        """The queue wrote these."""
+        loaded = self._store.loaded
+        assert loaded is not None
+        if self._store.deleted:
+            return
+        records = 0
+        for batch in batches:
+            batch.segment.written_position = batch.position + batch.size
+            if batch.segment not in loaded.dirty and batch.file is not None:
+                loaded.dirty.add(batch.segment, batch.file)
+            if batch.plain:
+                self._keep_hot(batch)
+            records += batch.record_count
+        if loaded.finishing:
+            self._finish_written(loaded)
+        self._wrote(batches[-1].next_offset, records)
+
+    def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None:
+        """The queue could not write these: they never happened, and neither did what follows from them."""
+        store = self._store
+        if store.deleted:
+            return  # the file was gone, the disk is sound
+        if failure.fatal:
+            self._context.committer.fail(failure.error)
+        if store.offline_reason is not None:
+            return  # whoever waited has been told
+        loaded = store.loaded
+        assert loaded is not None
+        for batch in reversed(batches):
+            if batch.producer_id >= 0:
+                loaded.producers.undo(batch.producer_id, batch.old_entry)
+        store.size_bytes -= sum(batch.size for batch in batches)
+        store.log_end_offset = store.written_end
+        self._take_back(loaded, batches)
+        self._context.log_error(f"{store!r}: {len(batches)} appends taken back: {failure}")
+        if store.failure_listener is not None:
+            store.failure_listener(store, store.log_end_offset, self._context.refused(failure.error))
+
+    def _take_back(self, loaded: LoadedLog, batches: Sequence[Queued]) -> None:
+        """Undo placing these batches: they are the last ones, and none of them is in a file."""
+        for batch in reversed(batches):
+            segment = batch.segment
+            segment.end_position = batch.position
+            segment.max_timestamp, segment.max_timestamp_offset, segment.unindexed_bytes = (
+                batch.segment_before
+            )
+        while len(loaded.segments) > 1 and loaded.active.base_offset > self._store.log_end_offset:
+            self._remove_new(loaded, loaded.segments.pop())
+            loaded.finishing = [full for full in loaded.finishing if full.segment is not loaded.active]
+        active = loaded.active
+        if active.index is not None:
+            active.index.cut(active.end_position, self._store.log_end_offset - active.base_offset)
+
+    def _remove_new(self, loaded: LoadedLog, segment: Segment) -> None:
+        loaded.dirty.discard(segment)
+        segment.retired = True
+        self._context.cache.drop(segment.data)
+        loaded.directory_dirty = True
+        try:
+            self._context.files.remove(segment.data.path)
+        except OSError as error:
+            # Recovery drops a segment that begins before the end of the one in front of it.
+            _log.warning("%s: not removed: %s", segment.data.path, error)
+
+    # -- committing ------------------------------------------------------------------------------------------
+
+    async def flush(self, up_to: int = LONG_MAX) -> None:
+        """Wait until the log is durable to its end, or to an earlier offset. Raises KAFKA_STORAGE_ERROR."""
+        store = self._store
+        while store.durable_end < min(up_to, store.log_end_offset):
+            store.check_usable()
+            self._context.committer.mark_dirty(self)
+            await self._context.committer.round_end()
+        store.check_usable()
+
+    def begin_sync(self) -> SyncPlan:
+        """What makes everything written so far durable."""
+        store = self._store
+        loaded = store.loaded
+        if loaded is None or store.deleted:
+            return NOTHING
+        self._sync_target = store.written_end
+        if self._sync_target > store.durable_end:
+            self._context.durable_ends.rise(store.key, self._sync_target)
+        self.syncing = True
+        self._unsynced_records = 0
+        files = loaded.dirty.take()
+        directories = (store.path,) if loaded.directory_dirty else ()
+        loaded.directory_dirty = False
+        return SyncPlan(files, directories)
+
+    def synced(self) -> None:
+        """The round ended well."""
+        store = self._store
+        self.syncing = False
+        if self._sync_target > store.durable_end:
+            store.durable_end = self._sync_target
+            self._context.checkpoints.note(store)
+            if store.config.flush_messages == 1:
+                store.tell_progress()
+
+    def sync_failed(self, error: OSError) -> None:
+        """The directory is offline; it tells all its logs by itself."""
+
+
+class Queued:
+    """A batch in the queue, with what is needed to take it back."""
+
+    __slots__ = (
+        "_stored",
+        "buffer",
+        "file",
+        "next_offset",
+        "old_entry",
+        "plain",
+        "position",
+        "producer_id",
+        "record_count",
+        "seal",
+        "segment",
+        "segment_before",
+        "size",
+    )
+
+    def __init__(self, buffer: memoryview, segment: Segment, size: int, next_offset: int) -> None:
+        self.buffer = buffer
+        self.segment = segment
+        self.seal = segment.seal
+        """Kept here: the segment may be taken back and begun anew before this is written."""
+        self.plain: list[Buffer] = []
+        """The batch as buffers of their own, once it was sealed."""
+        self._stored: memoryview | None = None
+        self.file: File | None = None
+        """Where it was written; nothing stays open for a batch that waits."""
+        self.position = segment.end_position
+        self.size = size
+        """In the file: with its frame, and with the segment's header in front of the first."""
+        self.next_offset = next_offset
+        self.record_count = 0
+        self.producer_id = -1
+        self.old_entry: ProducerEntry | None = None
+        self.segment_before = (-1, -1, 0)
+        """The segment's largest timestamp, its offset, and unindexed bytes before this batch."""
+
+    @property
+    def stored(self) -> Buffer:
+        """What goes into the file, once it is sealed."""
+        return self.buffer if self._stored is None else self._stored
+
+    @property
+    def unsealed(self) -> bool:
+        """Whether it has to be sealed before it is written."""
+        return self.seal is not None and self._stored is None
+
+    def seal_with(self, frames: FrameBuffers, nonce: bytes) -> None:
+        """Right before it is written."""
+        assert self.seal is not None
+        header, sealer = self.seal
+        stored = frames.take(self.size)
+        if self.position == 0:
+            stored[:SEGMENT_HEADER_BYTES] = header.encode()
+        frame = stored if self.position else stored[SEGMENT_HEADER_BYTES:]
+        position = self.position or SEGMENT_HEADER_BYTES
+        self.plain = seal_into(sealer, header, position, self.buffer, frame, nonce)
+        self._stored = stored
+
+    def written(self, frames: FrameBuffers) -> None:
+        """It is in the file; the sealed copy is not needed any more."""
+        if self._stored is not None:
+            frames.give_back(self._stored)
+            self._stored = None
+
+
+SEALED_BYTES_MAX = 1 << 20
+"""Sealed before they are written together: the sealed copies are memory that no request was budgeted for."""
+
+SEALED_AHEAD_BYTES_MAX = 4 << 20
+"""The same of a whole directory while the writer thread has something else to do, 2 ms of the loop; beyond it
+the thread seals."""
+
+
+class WriteFailed(Exception):
+    """Some of the batches could not be written. `whole` of them are in the file, which ends after the last
+    one.
+
+    `fatal`: the file could not be cut back, or the disk refused for another reason than space.
+    """
+
+    def __init__(self, error: OSError, whole: int, fatal: bool) -> None:
+        super().__init__(str(error))
+        self.error = error
+        self.whole = whole
+        self.fatal = fatal
+
+
+_PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE})
+"""Lack of space or descriptors: the disk is sound."""
+
+
+def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued]) -> None:
+    """Write batches in order. Raises WriteFailed; then everything from `whole` on is not in any file."""
+    done = 0
+    while done < len(batches):
+        group = _together(batches, done)
+        try:
+            file = cache.get(group[0].segment.data)
+        except OSError as error:
+            raise WriteFailed(error, done, error.errno not in _PASSING) from error
+        for batch in group:
+            batch.file = file
+        _write_group(file, frames, group, done)
+        for batch in group:
+            batch.written(frames)
+        done += len(group)
+
+
+def write_one(file: File, frames: FrameBuffers, batch: Queued) -> None:
+    """Write one batch. Raises WriteFailed."""
+    _seal([batch], frames)
+    try:
+        written = file.write((batch.stored,), batch.position)
+    except OSError as error:
+        raise _cut_back(file, batch.position, error, 0) from error
+    if written != batch.size:
+        _finish(file, [batch], written, 0)
+    batch.written(frames)
+
+
+def _together(batches: Sequence[Queued], start: int) -> list[Queued]:
+    """Batches from `start` that follow each other in one file, as many as one call takes."""
+    group = [batches[start]]
+    sealed_bytes = group[0].size
+    for batch in batches[start + 1 : start + VECTORS_MAX]:
+        sealed_bytes += batch.size
+        if batch.segment is not group[0].segment or (batch.seal and sealed_bytes > SEALED_BYTES_MAX):
+            break
+        group.append(batch)
+    return group
+
+
+def _write_group(file: File, frames: FrameBuffers, group: list[Queued], done: int) -> None:
+    size = sum(batch.size for batch in group)
+    _seal(group, frames)
+    try:
+        written = file.write([batch.stored for batch in group], group[0].position)
+    except OSError as error:
+        raise _cut_back(file, group[0].position, error, done) from error
+    if written != size:
+        _finish(file, group, written, done)
+
+
+def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
+    unsealed = [batch for batch in group if batch.unsealed]
+    if unsealed:
+        for batch, nonce in zip(unsealed, new_nonces(len(unsealed)), strict=True):
+            batch.seal_with(frames, nonce)
+
+
+def _finish(file: File, group: list[Queued], written: int, done: int) -> None:
+    """The write was short: go on with the rest. Every turn writes a byte at least, or fails."""
+    start = group[0].position
+    rest = memoryview(b"".join(batch.stored for batch in group))
+    while written < len(rest):
+        try:
+            more = file.write((rest[written:],), start + written)
+            if more <= 0:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        except OSError as error:
+            whole, position = _whole_batches(group, written)
+            raise _cut_back(file, position, error, done + whole) from error
+        written += more
+
+
+def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
+    whole = 0
+    position = group[0].position
+    end = position + written
+    for batch in group:
+        if batch.position + batch.size > end:
+            break
+        whole += 1
+        position = batch.position + batch.size
+    return whole, position
+
+
+def _cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
+    fatal = error.errno not in _PASSING
+    try:
+        file.truncate(position)
+    except OSError:
+        fatal = True
+    return WriteFailed(error, whole, fatal)
+
+
+class WriteQueue:
+    """One partition's queue. Its bytes are those of requests in flight, whose memory is budgeted."""
+
+    __slots__ = ("_context", "_in_flight", "_owner", "_waiting", "_waiting_bytes", "_waits_for_round")
+
+    def __init__(self, context: LogContext, owner: LogWriter) -> None:
+        self._context = context
+        self._owner = owner
+        self._waiting: list[Queued] = []
+        self._waiting_bytes = 0
+        self._in_flight = False
+        self._waits_for_round = False
+
+    @property
+    def idle(self) -> bool:
+        """Nothing waits and nothing is being written: the next batch may be written at once."""
+        return not self._in_flight and not self._waiting
+
+    def put(self, batch: Queued) -> None:
+        """Write after everything put before."""
+        self._waiting.append(batch)
+        self._waiting_bytes += batch.size
+        self._dispatch()
+
+    def _dispatch(self) -> None:
+        if self._in_flight or not self._waiting:
+            return
+        if self._context.slow or self._waiting_bytes >= self._context.limits.thread_write_bytes:
+            self._submit()
+        elif not self._owner.disturbed:
+            self._write_here()
+        elif not self._waits_for_round:
+            self._waits_for_round = True
+            self._context.committer.after_round(self._round_ended)
+
+    def _round_ended(self) -> None:
+        self._waits_for_round = False
+        self._dispatch()
+
+    def _take(self) -> list[Queued]:
+        batches, self._waiting = self._waiting, []
+        self._waiting_bytes = 0
+        return batches
+
+    def _write_here(self) -> None:
+        batches = self._take()
+        started = self._context.clock.monotonic()
+        failure = _attempt(self._context, batches)
+        if self._context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
+            self._context.note_slow_write()
+        self._ended(batches, failure)
+
+    def _submit(self) -> None:
+        ahead = self._seal_ahead()
+        batches = self._take()
+        self._in_flight = True
+
+        def job() -> None:
+            failure = _attempt(self._context, batches)
+            self._context.threads.post(lambda: self._job_ended(batches, failure, ahead))
+
+        self._context.writer.submit(job)
+
+    def _seal_ahead(self) -> int:
+        """Seal as many of the waiting batches as the directory has room for; bytes of these."""
+        room = SEALED_AHEAD_BYTES_MAX - self._context.sealed_ahead_bytes
+        ahead = 0
+        sealing: list[Queued] = []
+        for batch in self._waiting:
+            if batch.seal is not None:
+                if ahead + batch.size > room:
+                    break
+                ahead += batch.size
+                sealing.append(batch)
+        _seal(sealing, self._context.frames)
+        self._context.sealed_ahead_bytes += ahead
+        return ahead
+
+    def _job_ended(self, batches: list[Queued], failure: WriteFailed | None, ahead: int) -> None:
+        self._in_flight = False
+        self._context.sealed_ahead_bytes -= ahead
+        self._ended(batches, failure)
+        self._dispatch()
+
+    def _ended(self, batches: list[Queued], failure: WriteFailed | None) -> None:
+        whole = len(batches) if failure is None else failure.whole
+        if whole:
+            self._owner.batches_written(batches[:whole])
+        if failure is not None:
+            self._owner.batches_failed(batches[whole:] + self._take(), failure)
+
+
+def _attempt(context: LogContext, batches: Sequence[Queued]) -> WriteFailed | None:
+    try:
+        write_all(context.cache, context.frames, batches)
+    except WriteFailed as failure:
+        return failure
+    return None
