@@ -29,6 +29,8 @@ def main() -> None:
         "record_checks",
         "clients",
         "fixture",
+        "command_line",
+        "event_loops",
     ]
     parser.add_argument("scenario", nargs="*", help=f"what to run, by default all of {', '.join(names)}")
     parser.add_argument("--seconds", type=float, default=SECONDS, help="length of one measurement")
@@ -44,8 +46,8 @@ def main() -> None:
         scenarios = Scenarios(report, Path(directory), given.seconds)
         for name in given.scenario or names:
             getattr(scenarios, name)()
-    if not given.print_only:
-        report.write(Path(__file__).parent)
+            if not given.print_only:  # after each, so that a failure keeps what was measured before it
+                report.write(Path(__file__).parent)
 
 
 if __name__ == "__main__":

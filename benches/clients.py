@@ -129,6 +129,7 @@ def confluent_consumes(broker: Broker, topic: str, count: int) -> Measured:
     consumer = Raw(
         broker.settings_for("confluent")
         | {"group.id": "confluent", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        | {"fetch.queue.backoff.ms": 10}  # as our consumer sets it
     )
     consumer.subscribe([topic])
     assert consumer.poll(30) is not None

@@ -1,4 +1,4 @@
-"""`python -m benches.command_line`: `rivven produce` beside `kcat -P`, the same lines to one broker."""
+"""`rivven produce` beside `kcat -P`, the same lines to one broker."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import shutil
 import statistics
 import string
 import subprocess
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -70,8 +69,3 @@ def _write(path: Path) -> None:
     with path.open("w") as stream:
         for _ in range(1_000):
             stream.write(some)
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory(prefix="rivven-bench-") as place:
-        command_line(Report("python -m benches.command_line"), Path(place))

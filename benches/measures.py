@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import mmap
 import os
 import re
@@ -142,6 +143,14 @@ def client_latency(connection: Connection, topic: str, seconds: float = 3.0) -> 
             raise RuntimeError("a record was not acknowledged within ten seconds")
         durations.append(time.perf_counter() - started)
     return percentiles(durations[len(durations) // 10 :])
+
+
+def processor_seconds(pid: int) -> float:
+    """Processor time of all threads of a process, ended ones included, to the nanosecond (Linux)."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def resident_megabytes(pid: int) -> float:

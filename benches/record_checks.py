@@ -10,7 +10,6 @@ import json
 import statistics
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from benches import measures
 from benches.brokers import Rivven
@@ -66,19 +65,13 @@ def _broker_seconds(rivven: Rivven, topic: str, batch: bytes) -> float:
     taken = []
     with measures.wire(rivven.connection("plaintext")) as client:
         for _ in range(ROUNDS + 1):  # the first warms up
-            before = _processor_seconds(rivven.pid)
+            before = measures.processor_seconds(rivven.pid)
             for _ in range(REQUESTS):
                 answer = client.call(request)
-            taken.append((_processor_seconds(rivven.pid) - before) / REQUESTS)
+            taken.append((measures.processor_seconds(rivven.pid) - before) / REQUESTS)
             if error_codes(answer, topic, 1) != {0}:
                 raise RuntimeError("produce was refused")
     return statistics.median(taken[1:])
-
-
-def _processor_seconds(pid: int) -> float:
-    """Of all threads, to the nanosecond (Linux)."""
-    tasks = Path(f"/proc/{pid}/task").iterdir()
-    return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
 
 def _check_seconds(batch: bytes) -> float:

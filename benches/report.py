@@ -102,7 +102,7 @@ def machine() -> dict[str, str]:
         "python": platform.python_version(),
         "client": f"librdkafka {confluent_kafka.libversion()[0]} in confluent-kafka, at niceness "
         f"{CLIENT_NICENESS} beside the broker",
-        "commit": _commit(),
+        "commit": commit_of(Path(__file__).parent),
         "load average at the start": f"{_LOAD_AT_START:.1f}",
     }
 
@@ -114,8 +114,9 @@ def _processor() -> str:
     return platform.machine()
 
 
-def _commit() -> str:
+def commit_of(checkout: Path) -> str:
+    """The short name of the commit that is checked out there."""
     done = subprocess.run(
-        ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=False
+        ["git", "rev-parse", "--short", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False
     )
     return done.stdout.strip() or "unknown"

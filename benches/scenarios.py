@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import itertools
 import shutil
 import statistics
@@ -16,6 +17,8 @@ from confluent_kafka.admin import ResourcePatternType
 
 from benches import clients, fixture, measures, record_checks
 from benches.brokers import RELAXED, Measured, Minimal, Rivven, Tansu, tansu_binary
+from benches.command_line import command_line
+from benches.compare import ROOT, Candidate, compare
 from benches.encryption import CONFIG, EncryptionBench, cold_reads
 from benches.idle_loop import IdleLoop
 from benches.loop_turns import TurnsBench
@@ -80,6 +83,18 @@ class Scenarios:
     def fixture(self) -> None:
         """How long a test waits for a broker of its own."""
         fixture.run(self._report)
+
+    def command_line(self) -> None:
+        """`rivven produce` beside `kcat -P`."""
+        command_line(self._report, self._directory)
+
+    def event_loops(self) -> None:
+        """The same broker on uvloop and on asyncio, in interleaved pairs."""
+        if importlib.util.find_spec("uvloop") is None:
+            self._report.note("event loops: uvloop is not installed")
+            return
+        base, new = (Candidate(name, ROOT, name) for name in ("asyncio", "uvloop"))
+        compare(self._report, "event loops", base, new, pairs=6)
 
     def latency(self) -> None:
         """Single records with acks=all, one after another."""
