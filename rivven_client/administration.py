@@ -13,12 +13,12 @@ from functools import wraps
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
-from rivven_client import groups as _groups
-from rivven_client import security as _security
-from rivven_client import topics as _topics
+import rivven_client.groups as _groups
+import rivven_client.security as _security
+import rivven_client.topics as _topics
 from rivven_client.admin import AdminApi, path
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
-from rivven_client.credentials import Login, profile_for
+from rivven_client.credentials import Login, check_options, profile_for
 from rivven_client.failures import FailureKind, OutcomeUnknown, Unavailable
 
 Given = ParamSpec("Given")
@@ -36,6 +36,7 @@ def _reads(
     @wraps(method)
     def call(self: Admin, /, *given: Given.args, **named: Given.kwargs) -> Result:
         def read() -> Result:
+            self.connection.refresh()
             try:
                 return method(self, *given, **named)
             except OutcomeUnknown as failure:
@@ -54,6 +55,7 @@ def _changes(
     @wraps(method)
     def call(self: Admin, /, *given: Given.args, **named: Given.kwargs) -> Result:
         def change() -> Result:
+            self.connection.refresh()
             try:
                 return method(self, *given, **named)
             except Unavailable as failure:
@@ -70,6 +72,7 @@ class Admin:
     """Administration of one cluster; threads may share it."""
 
     def __init__(self, *, timeout_s: float = DEFAULT_TIMEOUT_S, **login: Unpack[Login]) -> None:
+        check_options(login, Login)
         self.connection = Connection(profile_for(login), timeout_s, "rivven-client")
         """For what has no method here: the functions of `rivven_client.topics`, `groups` and `security` take
         it."""

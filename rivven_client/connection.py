@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, from_kafka_error
 from rivven_client.profile import Profile
+from rivven_client.watched import Watched
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer
@@ -37,6 +40,18 @@ _silent = logging.getLogger("rivven_client.librdkafka")
 _silent.addHandler(logging.NullHandler())
 _silent.propagate = False
 
+_deadline: ContextVar[float] = ContextVar("deadline", default=float("inf"))
+
+
+@contextmanager
+def within(seconds: float) -> Iterator[None]:
+    """All waits of this thread for a connection share so much time, however many requests they make."""
+    token = _deadline.set(time.monotonic() + seconds)
+    try:
+        yield
+    finally:
+        _deadline.reset(token)
+
 
 class Connection:
     """Makes clients from a profile and waits for their answers with a deadline."""
@@ -45,7 +60,8 @@ class Connection:
         self, profile: Profile, timeout_s: float = DEFAULT_TIMEOUT_S, program: str = "rivven-cli"
     ) -> None:
         self.profile = profile
-        self.timeout_s = timeout_s
+        self._timeout_s = timeout_s
+        self._watched = Watched(self.files())
         self._program = program
         self.answered = False
         """Whether a broker has answered a request: one that gets no answer later may have reached it."""
@@ -54,6 +70,15 @@ class Connection:
         self._down_reason: ClientFailed | None = None
         self._admin: AdminClient | None = None
 
+    @property
+    def timeout_s(self) -> float:
+        """How long a request that begins now may take."""
+        return min(self._timeout_s, max(POLL_S, _deadline.get() - time.monotonic()))
+
+    @timeout_s.setter
+    def timeout_s(self, seconds: float) -> None:
+        self._timeout_s = seconds
+
     def admin(self) -> AdminClient:
         """The administration client, made on first use."""
         if self._admin is None:
@@ -61,6 +86,15 @@ class Connection:
 
             self._admin = _made(AdminClient, self._configuration())
         return self._admin
+
+    def refresh(self) -> None:
+        """Before a call of a long-lived program: forget past outages, and take up changed certificates."""
+        if (admin := self._admin) is not None:
+            admin.poll(0)
+        if self._watched.changed() or self._fatal is not None:
+            self._watched.taken()
+            self.close()
+        self.accepted()
 
     def close(self) -> None:
         """Let go of the administration client; the next use makes another."""
@@ -89,6 +123,7 @@ class Connection:
             try:
                 result = future.result(POLL_S)
                 self.answered = True
+                self.connected()
                 return result
             except FutureTimeout:
                 admin.poll(0)
@@ -180,7 +215,7 @@ class Connection:
     def _timed_out(self) -> ClientFailed:
         return self._better(
             ClientFailed(
-                f"{self.profile.servers} did not answer in {self.timeout_s:g} s", FailureKind.TIMEOUT
+                f"{self.profile.servers} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT
             )
         )
 

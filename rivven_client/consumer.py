@@ -15,8 +15,9 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
+from rivven_client.failures import ClientFailed
 from rivven_client.formats import BYTES, Format
-from rivven_client.reading import ConsumerOptions, Hook, Place, Reading, record_of, records_of
+from rivven_client.reading import ConsumerOptions, Hook, Place, Reading, record_of
 from rivven_client.records import Record
 from rivven_client.worker import Worker
 
@@ -73,15 +74,22 @@ class Consumer(Generic[Value]):
         self._reading = Reading(topics, group, options, self._hook(on_assigned), self._hook(on_revoked))
         self._worker: Worker | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._fetching: asyncio.Future[None] | None = None
+        """The fetch that the thread works on. It outlives a cancelled wait, and owns the batch until done."""
+        self._closed = False
 
     async def __aenter__(self) -> Self:
-        await self._run(partial(self._reading.fetch, 0))  # joins, and says at once what is wrong
+        try:
+            await self._fetch(0)  # joins, and says at once what is wrong
+        except BaseException:
+            await self.close()
+            raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is not None:
+        if error is not None and self._fetching is None:
             self._reading.give_back()
         await self.close()
 
@@ -89,15 +97,24 @@ class Consumer(Generic[Value]):
         return self
 
     async def __anext__(self) -> Record[Value]:
-        while (message := self._reading.take()) is None:
-            await self._run(partial(self._reading.fetch, WAIT_S))
-        return record_of(message, self._load)
+        while not self._closed:
+            if self._fetching is None and (message := self._reading.take()) is not None:
+                return record_of(message, self._load)
+            await self._fetch(WAIT_S)
+        raise StopAsyncIteration
+
+    async def _fetch(self, wait_s: float) -> None:
+        fetching = self._fetching = self._fetching or self._run(partial(self._reading.fetch, wait_s))
+        await asyncio.wait([fetching])
+        if self._fetching is fetching:
+            self._fetching = None
+        fetching.result()
 
     async def batches(self, max_records: int = 500) -> AsyncIterator[list[Record[Value]]]:
         """Whatever there is, at most so many records at a time; a batch is processed when the next is asked
         for."""
-        while True:
-            yield records_of(self._reading, await anext(self), max_records - 1, self._load)
+        async for first in self:
+            yield self._reading.batch(first, max_records, self._load)
 
     async def commit(self) -> None:
         """Commit everything that was handed out, the newest record included."""
@@ -113,13 +130,11 @@ class Consumer(Generic[Value]):
 
     async def pause(self, places: Iterable[Place] | None = None) -> None:
         """Read nothing of these partitions, or of all that there are now, until `resume`."""
-        await self._run(lambda: self._reading.pause(self._reading.assignment() if places is None else places))
+        await self._run(partial(self._reading.pause, places))
 
     async def resume(self, places: Iterable[Place] | None = None) -> None:
         """Read them again."""
-        await self._run(
-            lambda: self._reading.resume(self._reading.assignment() if places is None else places)
-        )
+        await self._run(partial(self._reading.resume, places))
 
     async def assignment(self) -> list[Place]:
         """The partitions that are read now."""
@@ -130,10 +145,13 @@ class Consumer(Generic[Value]):
         return await self._run(self._reading.lag)
 
     async def close(self) -> None:
-        """Commit what was processed and leave the group."""
-        if self._worker is None:
+        """Commit what was processed and leave the group. Loops over the consumer end."""
+        closed, self._closed = self._closed, True
+        if closed or self._worker is None:
             return
         try:
+            if self._fetching is not None:  # it may be inside a hook, where librdkafka cannot be closed
+                await asyncio.gather(asyncio.shield(self._fetching), return_exceptions=True)
             await self._run(self._reading.close)
         finally:
             self._worker.stop()
@@ -143,11 +161,13 @@ class Consumer(Generic[Value]):
         """Where to go on after what was handed out, for a transaction."""
         return self._reading.places()
 
-    async def _run(self, function: Callable[[], Result]) -> Result:
+    def _run(self, function: Callable[[], Result]) -> asyncio.Future[Result]:
         if self._worker is None:
+            if self._closed:
+                raise ClientFailed("the consumer is closed")
             self._worker = Worker("rivven-consumer")
             self._loop = asyncio.get_running_loop()
-        return await self._worker.run(function)
+        return self._worker.run(function)
 
     def _hook(self, hook: AsyncHook | None) -> Hook | None:
         """The hook as the thread calls it: the event loop runs it, and the thread waits."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from difflib import get_close_matches
 from pathlib import Path
 from typing import TypedDict
 
@@ -64,6 +65,15 @@ class Login(TypedDict, total=False):
 _WAYS = ("auth", "token", "oidc")
 
 
+def check_options(options: Mapping[str, object], known: type) -> None:
+    """Raise TypeError for a name that the TypedDict lacks. Python does not check `**options` by itself."""
+    for name in options:
+        if name not in known.__annotations__:
+            nearest = get_close_matches(name, known.__annotations__, 1, 0.55)
+            hint = f"; did you mean {nearest[0]!r}?" if nearest else ""
+            raise TypeError(f"unexpected keyword argument {name!r}{hint}")
+
+
 def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
     """The settings to connect with. Raises ProfileError."""
     env = os.environ if env is None else env
@@ -73,7 +83,8 @@ def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
 
 def _stored(login: Login, env: Mapping[str, str]) -> Profile:
     name = login.get("profile") or env.get("RIVVEN_PROFILE")
-    if "RIVVEN_SERVERS" in env and stored_profile(None, name, env, Path()) is None:
+    in_environment = any(f"RIVVEN_{key}" in env for key in ("SERVERS", "USER", "TOKEN", "CA", "CERT", "TLS"))
+    if in_environment and stored_profile(None, name, env, Path()) is None:
         return profile_for(_of_environment(env) | login)
     return find_profile(profile=name, servers=_servers(login), env=env)
 
@@ -85,7 +96,9 @@ def _of_environment(env: Mapping[str, str]) -> Login:
     encrypted = env.get("RIVVEN_TLS", "on").lower() not in ("off", "no", "false", "0")
     if (ca or cert or key) and not encrypted:
         raise ProfileError("RIVVEN_TLS is off, and there are files for it: unset one or the other")
-    found = Login(servers=env["RIVVEN_SERVERS"], tls=TLS(ca, cert, key) if ca or cert or key else encrypted)
+    found = Login(
+        servers=env.get("RIVVEN_SERVERS", ""), tls=TLS(ca, cert, key) if ca or cert or key else encrypted
+    )
     if "RIVVEN_USER" in env:
         found["auth"] = env["RIVVEN_USER"], env.get("RIVVEN_PASSWORD", "")
     if "RIVVEN_TOKEN" in env:

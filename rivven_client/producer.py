@@ -17,7 +17,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.records import Record, Sent
 from rivven_client.sending import NO_OPTIONS, Headers, Pipeline, ProducerOptions, Sender, record_options
 from rivven_client.transactions import Transaction, Transactions
@@ -70,16 +70,19 @@ class _Producing:
         if self._closed:
             return
         try:
-            async with asyncio.timeout(timeout_s):
-                await self.flush()
-        except TimeoutError:
-            self._sender.drop()
-            self._sender.turn(DROP_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await self.flush()
         finally:
-            self._closed, self._loop = True, None
-            if self._timer is not None:
-                self._timer.cancel()
-            await asyncio.to_thread(self._sender.close)
+            if not self._closed:  # another task may have closed it meanwhile
+                if len(self._sender):
+                    self._sender.drop()
+                    self._sender.turn(DROP_S)
+                self._closed, self._loop = True, None
+                if self._timer is not None:
+                    self._timer.cancel()
+                self._wake_waiters()
+                await asyncio.to_thread(self._sender.close)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         if self._closed:
@@ -104,12 +107,17 @@ class _Producing:
         self._timer = self._running_loop().call_later(BUSY_S, self._turn)
 
     def _turn(self) -> None:
-        self._idle = not self._sender.turn()
+        try:
+            self._idle = not self._sender.turn()
+        finally:  # a callback of the program may raise, such as its source of tokens
+            self._wake_waiters()
+            self._timer = self._running_loop().call_later(IDLE_S if self._idle else BUSY_S, self._turn)
+
+    def _wake_waiters(self) -> None:
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._timer = self._running_loop().call_later(IDLE_S if self._idle else BUSY_S, self._turn)
 
 
 class Producer(_Producing):
@@ -201,6 +209,8 @@ class PipelinedClient(_Producing):
         on_failure: Callable[[ClientFailed, Record[bytes]], None] | None = None,
         **options: Unpack[ProducerOptions],
     ) -> None:
+        if in_flight < 1:
+            raise Refused("in_flight must be at least 1", FailureKind.SETTINGS)
         super().__init__(options)
         self._in_flight = in_flight
         self._pipeline = Pipeline(self._sender, on_failure)
@@ -217,12 +227,14 @@ class PipelinedClient(_Producing):
     ) -> None:
         """Send a record as soon as there is room for it. Raises the failure of an earlier one."""
         pipeline = self._pipeline
-        if pipeline.due():
+        if pipeline.due() and not self._closed:
             self._sender.turn()
             pipeline.check()
         while pipeline.unanswered >= self._in_flight:
             await self._answers()
             pipeline.check()
+        if self._closed:
+            raise ClientFailed("the producer is closed")
         pipeline.begin(topic, value, key, record_options(headers, partition, timestamp_ms))
         if self._idle:
             self._awake()

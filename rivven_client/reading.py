@@ -15,13 +15,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar
 
 from rivven_client.connection import Connection
-from rivven_client.credentials import Login, profile_for
-from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
+from rivven_client.credentials import Login, check_options, profile_for
+from rivven_client.failures import ClientFailed, FailureKind, Refused, Unavailable, from_kafka_error
 from rivven_client.groups import target_offsets
 from rivven_client.payload_format import HEADER, PayloadError
 from rivven_client.records import Record
 from rivven_client.watched import Watched
-from rivven_keys.provider import KeyProviderError
+from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -82,6 +82,12 @@ class Reading:
         on_assigned: Hook | None,
         on_revoked: Hook | None,
     ) -> None:
+        check_options(options, ConsumerOptions)
+        if options.get("commit", "processed") not in ("processed", "manual"):
+            raise Refused('commit is "processed" or "manual"', FailureKind.SETTINGS)
+        self._start = options.get("start", "earliest")
+        if self._start not in ("earliest", "latest") and not isinstance(self._start, datetime):
+            raise Refused('start is "earliest", "latest" or a datetime', FailureKind.SETTINGS)
         if not topics:
             raise Refused("name at least one topic", FailureKind.SETTINGS)
         if group is not None and "partitions" in options:
@@ -91,18 +97,28 @@ class Reading:
         self._topics = list(topics)
         self._group = group
         self._partitions = options.get("partitions")
-        self._start = options.get("start", "earliest")
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
         self._settings = _settings(group, options, self._by_itself)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
-        self._closed: dict[int, Exception] = {}
-        """Why the payloads of some records of the batch could not be opened, by their places in it."""
+        self._unopened: dict[int, Exception] = {}
+        """Why payloads of the batch could not be opened, by the `id` of their messages."""
         self._batch: list[Message] = []
         self._given = 0
         """How many of the batch the program has been given."""
+        self._last_batch = range(0)
+        """The indexes of the records that were last handed out together."""
+        self._sought: dict[Place, int] = {}
+        """Targets of seeks until a record arrives from there; librdkafka's position lags until then."""
+        self._carried: dict[Place, int] = {}
+        """Where the previous client was, until the group gives the new one its partitions."""
+        self._arriving: list[Place] = []
+        """Partitions that librdkafka takes once the `on_assigned` hook has returned."""
+        self._before_fetch: list[TopicPartition] | None = None
+        """The places for hooks, which run while librdkafka's position is ahead of the batch."""
+        self.closed = False
         self._paused: set[Place] = set()
         self._started: dict[Place, int] = {}
         """Where partitions begin of which nothing has come yet, as far as it was this consumer that
@@ -122,42 +138,80 @@ class Reading:
             message = self._batch[self._given]
         except IndexError:
             return None
-        self._given += 1
-        if self._closed and (problem := self._closed.pop(self._given - 1, None)) is not None:
+        if self._unopened and (problem := self._unopened.get(id(message))) is not None:
+            if isinstance(problem, ProviderUnavailable):
+                return None  # the record itself is good, so `fetch` asks for its key again
+            self._given += 1
             raise _bad_value(message, problem)
+        self._given += 1
         return message
 
+    def batch(
+        self, first: Record[Value], size: int, load: Callable[[bytes], Value] | None
+    ) -> list[Record[Value]]:
+        """The record just taken and those after it. A bad value ends the batch; the next call raises it."""
+        found = [first]
+        try:
+            while len(found) < size and (message := self.take()) is not None:
+                found.append(record_of(message, load))
+        except BadValue:
+            self._given -= 1
+        self._last_batch = range(self._given - len(found), self._given)
+        return found
+
     def give_back(self) -> None:
-        """The record given last has not been processed."""
-        self._given = max(0, self._given - 1)
+        """The record or batch that was handed out last has not been processed."""
+        last = self._last_batch
+        self._given = last.start if self._given == last.stop else max(0, self._given - 1)
 
     def fetch(self, wait_s: float) -> None:
         """Get another batch, unless there is one left; empty when nothing came for so long."""
-        if self.left:
+        if self.closed:
             return
+        if self.left:
+            self._open([message for message in self._batch[self._given :] if id(message) in self._unopened])
+            outage = self._unopened.get(id(self._batch[self._given]))
+            if isinstance(outage, ProviderUnavailable):
+                raise Unavailable(f"no key to open the next record: {outage}", FailureKind.BUSY)
+            return
+        self._batch, self._given, self._last_batch = [], 0, range(0)
         if self._client is None:
             self._begin()
         elif time.monotonic() - self._looked > LOOK_EVERY_S:
             self._look()
-        self._store()
+        places = self._places()
+        self._store(places)
         problem, self._problem = self._problem, None
         if problem is not None:
             raise problem
-        found = self._called(partial(self._consumed, wait_s))
-        self._batch, self._given = [one for one in found if self._is_record(one)], 0
-        if self._payloads is not None:
-            self._open(self._payloads)
+        self._before_fetch = places
+        try:
+            found = self._called(partial(self._consumed, wait_s))
+        finally:
+            self._before_fetch = None
+        self._batch = [message for message in found if message.error() is None]
+        if len(self._batch) < len(found):
+            self._note_errors(found)
+        if self._sought:
+            for place in _first_of(self._batch):
+                self._sought.pop(place, None)
+        self._open(self._batch)
         if self._problem is not None and not self._batch:
             self.fetch(0)
 
-    def _open(self, payloads: Payloads) -> None:
-        """Put what was sealed in its value's place; that may wait for a key."""
-        self._closed = {}
-        for number, message in enumerate(self._batch):
+    def _open(self, messages: list[Message]) -> None:
+        """Replace sealed values by their content; that may wait for a key."""
+        if self._payloads is None:
+            return
+        self._unopened = {}
+        for number, message in enumerate(messages):
             try:
-                opened = payloads.open(message.topic() or "", _content(message), message.headers())
+                opened = self._payloads.open(message.topic() or "", _content(message), message.headers())
+            except ProviderUnavailable as outage:
+                self._unopened |= dict.fromkeys(map(id, messages[number:]), outage)
+                return
             except (PayloadError, KeyProviderError) as problem:
-                self._closed[number] = problem
+                self._unopened[id(message)] = problem
             else:
                 message.set_value(opened)
                 headers: Any = message.headers() or ()
@@ -185,7 +239,7 @@ class Reading:
 
     def assignment(self) -> list[Place]:
         """The partitions that are read."""
-        return [] if self._client is None else _keys(self._client.assignment())
+        return [] if self._client is None else _keys(self._client.assignment()) + self._arriving
 
     def commit(self) -> None:
         """Commit what the program was given."""
@@ -200,65 +254,87 @@ class Reading:
         if (topic, partition) not in self.assignment():
             raise Refused(f"{topic}-{partition} is not read by this consumer", FailureKind.INVALID)
         self._forget({(topic, partition)})
-        self._started[topic, partition] = offset
-        self._called(lambda: self.client.seek(TopicPartition(topic, partition, offset)))
+        self._sought[topic, partition] = offset
+        if (topic, partition) not in self._arriving and (topic, partition) not in self._paused:
+            self._called(lambda: self.client.seek(TopicPartition(topic, partition, offset)))
 
     def seek_time(self, when: datetime) -> None:
         """Go on in every partition from the first record that is not older."""
-        from confluent_kafka import TopicPartition
-
-        wanted = [TopicPartition(*key, _ms(when)) for key in self.assignment()]
-        for one in self._called(lambda: self.client.offsets_for_times(wanted, ANSWER_S_MAX)):
-            self.seek(one.topic, one.partition, one.offset)
-
-    def pause(self, places: Iterable[Place]) -> None:
-        """Read nothing of these partitions until `resume`."""
-        chosen = set(places) & set(self.assignment())
-        self._paused |= chosen
-        for place, offset in self._forget(chosen).items():
+        for place, offset in self._offsets_at(self.assignment(), when).items():
             self.seek(*place, offset)
+
+    def _offsets_at(self, places: list[Place], when: datetime) -> dict[Place, int]:
+        if not places:
+            return {}
+        wanted = _positions(dict.fromkeys(places, _ms(when)))
+        found = _offsets(self._called(lambda: self.client.offsets_for_times(wanted, ANSWER_S_MAX)))
+        return {place: found[place] if place in found else self._watermarks(place)[1] for place in places}
+
+    def pause(self, places: Iterable[Place] | None = None) -> None:
+        """Read nothing of these partitions, or of all that there are now, until `resume`."""
+        chosen = set(self.assignment())
+        if places is not None:
+            chosen &= set(places)
+        self._paused |= chosen
+        self._sought |= self._forget(chosen)
         self._called(lambda: self.client.pause(_parts(chosen)))
 
-    def resume(self, places: Iterable[Place]) -> None:
+    def resume(self, places: Iterable[Place] | None = None) -> None:
         """Read them again."""
-        chosen = set(places) & self._paused
+        chosen = self._paused.intersection(self._paused if places is None else places)
         self._paused -= chosen
         self._called(lambda: self.client.resume(_parts(chosen)))
+        for place in chosen & self._sought.keys():  # librdkafka resumes after what it had given to us
+            self.seek(*place, self._sought[place])
 
     def lag(self) -> dict[Place, int]:
         """How many records of each partition the program has not been given."""
-        reached = {(place.topic, place.partition): place.offset for place in self._places()}
+        reached = _offsets(self._places())
         new = [place for place in self.assignment() if place not in reached and place not in self._started]
-        if self._group is not None and new:
-            found = self._called(lambda: self.client.committed(_parts(new), ANSWER_S_MAX))
-            reached |= {(one.topic, one.partition): one.offset for one in found if one.offset >= 0}
-        return {place: self._ahead(place, {**self._started, **reached}) for place in self.assignment()}
+        reached = self._started | self._committed(new) | reached
+        return {place: self._ahead(place, reached) for place in self.assignment()}
+
+    def _committed(self, places: list[Place]) -> dict[Place, int]:
+        if self._group is None or not places:
+            return {}
+        return _offsets(self._called(lambda: self.client.committed(_parts(places), ANSWER_S_MAX)))
 
     def _ahead(self, place: Place, reached: Mapping[Place, int]) -> int:
-        from confluent_kafka import TopicPartition
-
-        part = TopicPartition(*place)
-        low, high = self._called(lambda: self.client.get_watermark_offsets(part, ANSWER_S_MAX))
+        low, high = self._watermarks(place)
         return max(0, high - reached.get(place, high if self._start == "latest" else low))
+
+    def _watermarks(self, place: Place) -> tuple[int, int]:
+        return self._called(lambda: self.client.get_watermark_offsets(_parts([place])[0], ANSWER_S_MAX))
 
     def close(self) -> None:
         """Commit what was processed and leave the group."""
-        if self._client is None:
-            return
+        self.closed = True
+        self._connection.close()
+        if self._client is not None:
+            self._leave()
+
+    def _leave(self) -> None:
         try:
-            self._store()
-            self._called(self._client.close)
+            self._store(self._places())
+            self._called(self.client.close)
         finally:
             self._client = None
-            self._batch = []
+            self._batch, self._given, self._sought = [], 0, {}
 
     def _begin(self) -> None:
+        places = self._first_offsets() if self._group is None else {}
+        self._use(self._connection.consumer(self._settings), places)
+
+    def _use(self, client: Consumer, places: dict[Place, int]) -> None:
         """Join the group, or take the partitions that were asked for."""
-        self._client = self._connection.consumer(self._settings)
+        self._client = client
         if self._group is None:
-            self._assign(self._first_offsets())
+            self._started = places
+            client.assign(_positions(places))
+            client.pause(_parts(self._paused))
         else:
-            self._client.subscribe(self._topics, on_assign=self._assigned, on_revoke=self._revoked)
+            self._carried = places
+            client.subscribe(self._topics, on_assign=self._assigned, on_revoke=self._revoked)
         self._looked = time.monotonic()
 
     def _first_offsets(self) -> dict[Place, int]:
@@ -271,36 +347,47 @@ class Reading:
             raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
         return {key: offset for key, offset in found.items() if key[1] in self._partitions}
 
-    def _assign(self, places: Mapping[Place, int]) -> None:
-        from confluent_kafka import TopicPartition
-
-        self._started = dict(places)
-        self.client.assign([TopicPartition(*key, offset) for key, offset in places.items()])
-
     def _assigned(self, client: Consumer, parts: list[TopicPartition]) -> None:
-        if isinstance(self._start, datetime):
-            new = [part for part in client.committed(parts, ANSWER_S_MAX) if part.offset < 0]
-            for part in new:
-                part.offset = _ms(self._start)
-            at = {
-                (part.topic, part.partition): part.offset
-                for part in client.offsets_for_times(new, ANSWER_S_MAX)
+        places = _keys(parts)
+        carried, self._carried = self._carried, {}
+        if carried or isinstance(self._start, datetime):
+            committed = self._committed(places)
+            if isinstance(self._start, datetime):
+                self._sought |= self._offsets_at([key for key in places if key not in committed], self._start)
+            # Another member may have read further while this one changed its client.
+            self._sought |= {
+                key: max(carried[key], committed.get(key, 0)) for key in places if key in carried
             }
-            for part in parts:
-                part.offset = at.get((part.topic, part.partition), part.offset)
-            if "cooperative" in self._settings.get("partition.assignment.strategy", ""):
-                client.incremental_assign(parts)
-            else:
-                client.assign(parts)
-        if self._on_assigned is not None:
-            self._on_assigned(_keys(parts))
+        self._arriving = places
+        try:
+            if self._on_assigned is not None:
+                self._on_assigned(list(places))
+        finally:
+            self._arriving = []
+        for part in parts:
+            part.offset = self._sought.get((part.topic, part.partition), part.offset)
+        settings = {**self._connection.profile.settings, **self._settings}
+        cooperative = "cooperative" in settings.get("partition.assignment.strategy", "")
+        if cooperative or settings.get("group.protocol") == "consumer":
+            client.incremental_assign(parts)
+        else:
+            client.assign(parts)
+        self._paused &= set(self.assignment())
+        client.pause(_parts(self._paused))
 
     def _revoked(self, client: Consumer, parts: list[TopicPartition]) -> None:
-        for place in _keys(parts):
-            self._paused.discard(place)
-            self._started.pop(place, None)
-        if self._on_revoked is not None:
-            self._on_revoked(_keys(parts))
+        try:
+            if self._on_revoked is not None:
+                self._on_revoked(_keys(parts))
+        finally:
+            gone = set(_keys(parts))
+            client.resume(_parts(gone & self._paused))  # librdkafka would keep them paused if they return
+            self._paused -= gone
+            self._sought = {place: offset for place, offset in self._sought.items() if place not in gone}
+            if self._before_fetch is not None:
+                self._before_fetch = [
+                    part for part in self._before_fetch if (part.topic, part.partition) not in gone
+                ]
 
     def _look(self) -> None:
         """Refused logins are raised; changed certificates need another client, which goes on where this one
@@ -311,14 +398,17 @@ class Reading:
             self._ask_again(refusal)
         if not self._files.changed():
             return
-        places, started, paused = self._places(), self._started, self._paused
-        self.close()
+        try:
+            successor = self._connection.consumer(self._settings)
+        except ClientFailed:
+            return  # the files are still being written: the old client goes on until the next look
         self._files.taken()
-        self._begin()
-        if self._group is None:
-            reached = {(one.topic, one.partition): one.offset for one in places}
-            self._assign({**started, **reached})
-        self.pause(paused)
+        places, paused = self._started | self._carried | _offsets(self._places()), set(self._paused)
+        try:
+            self._leave()
+        finally:
+            self._paused = paused
+            self._use(successor, places)
 
     def _ask_again(self, refusal: ClientFailed) -> None:
         """A refused login counts when no broker answers now: a renewal may have come too early."""
@@ -330,46 +420,43 @@ class Reading:
         except KafkaException:
             raise refusal from None
 
-    def _store(self) -> None:
+    def _store(self, places: list[TopicPartition]) -> None:
         """Let what was processed be committed."""
         from confluent_kafka import KafkaException
 
-        if self._by_itself and self._client is not None:
+        if self._by_itself and places:
             try:
-                places = self._places()
-                if places:
-                    self._client.store_offsets(offsets=places)
+                self.client.store_offsets(offsets=places)
             except KafkaException:
                 pass  # a partition went to another member, who begins at what was committed
 
     def _places(self) -> list[TopicPartition]:
-        found = {
-            (one.topic, one.partition): one
-            for one in self.client.position(self.client.assignment())
-            if one.offset >= 0
-        }
-        for key, offset in _first_of(self._batch[self._given :]).items():
-            if key in found:
-                found[key].offset = offset
-        return list(found.values())
+        """Where the program goes on in each partition, as far as that is known."""
+        if self._before_fetch is not None:
+            return self._before_fetch
+        found = self.client.position(self.client.assignment())
+        behind = self._sought | _first_of(self._batch[self._given :])
+        for part in found:
+            part.offset = behind.get((part.topic, part.partition), part.offset)
+        return [part for part in found if part.offset >= 0]
 
     def _forget(self, places: set[Place]) -> dict[Place, int]:
         """Drop records of these partitions that wait here; the first offset of each."""
         rest = self._batch[self._given :]
         dropped = {key: offset for key, offset in _first_of(rest).items() if key in places}
-        if dropped:
-            self._batch = [one for one in rest if (one.topic(), one.partition()) not in places]
-            self._given = 0
+        self._batch[self._given :] = [
+            message for message in rest if (message.topic(), message.partition()) not in places
+        ]
         return dropped
 
-    def _is_record(self, message: Message) -> bool:
+    def _note_errors(self, messages: list[Message]) -> None:
         """What the program has to know of is raised after the records that came with it."""
-        error = message.error()
-        if error is None:
-            return True
-        if not (error.retriable() or error.name() in _COMING_BACK or self._irrelevant(error)):
-            self._problem = from_kafka_error(error, message.topic() or "")
-        return False
+        for message in messages:
+            error = message.error()
+            if not (
+                error is None or error.retriable() or error.name() in _COMING_BACK or self._irrelevant(error)
+            ):
+                self._problem = from_kafka_error(error, message.topic() or "")
 
     def _irrelevant(self, error: KafkaError) -> bool:
         """Without a group librdkafka still asks for its coordinator, which the user need not be allowed
@@ -420,6 +507,17 @@ def _parts(places: Iterable[Place]) -> list[TopicPartition]:
     return [TopicPartition(*place) for place in places]
 
 
+def _positions(offsets: Mapping[Place, int]) -> list[TopicPartition]:
+    from confluent_kafka import TopicPartition
+
+    return [TopicPartition(*place, offset) for place, offset in offsets.items()]
+
+
+def _offsets(parts: Iterable[TopicPartition]) -> dict[Place, int]:
+    """The offsets of those partitions that have one."""
+    return {(part.topic, part.partition): part.offset for part in parts if part.offset >= 0}
+
+
 def _ms(when: datetime) -> int:
     return round(1000 * when.timestamp())
 
@@ -432,16 +530,6 @@ class BadValue(Refused):
         self.record = record
 
 
-def records_of(
-    reading: Reading, first: Record[Value], more: int, load: Callable[[bytes], Value] | None
-) -> list[Record[Value]]:
-    """A batch: the first record, and as many more as are there."""
-    found = [first]
-    while len(found) <= more and (message := reading.take()) is not None:
-        found.append(record_of(message, load))
-    return found
-
-
 def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record[Value]:
     """The record of a message; without `load` the value stays bytes. Raises BadValue."""
     content: Any = message.value()
@@ -449,7 +537,7 @@ def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record
         return Record(message, content)
     try:
         return Record(message, load(content))
-    except ValueError as error:
+    except Exception as error:  # formats of other libraries raise their own classes
         raise _bad_value(message, error) from error
 
 

@@ -92,7 +92,7 @@ class Resilience:
         retrying = tenacity.Retrying(
             retry=tenacity.retry_if_exception(self._worth_it),
             wait=tenacity.wait_random_exponential(FIRST_WAIT_S, WAIT_S_MAX),
-            stop=tenacity.stop_after_delay(deadline_s),
+            stop=tenacity.stop_before_delay(deadline_s),
             reraise=True,
         )
         result: Result = retrying(self._attempted, call)

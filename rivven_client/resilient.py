@@ -13,14 +13,15 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, cast
 
-from rivven_client import administration
 from rivven_client.admin_client import Admin
+from rivven_client.administration import Admin as BlockingAdmin
+from rivven_client.connection import within
 from rivven_client.consumer import AsyncHook, Consumer
-from rivven_client.credentials import Login
+from rivven_client.credentials import Login, check_options
 from rivven_client.failures import ClientFailed, OutcomeUnknown
 from rivven_client.formats import BYTES, Format
 from rivven_client.producer import Producer
-from rivven_client.reading import ReadingOptions
+from rivven_client.reading import ConsumerOptions, ReadingOptions
 from rivven_client.records import Record, Sent
 from rivven_client.resilience import Resilience
 from rivven_client.sending import Headers, ProducerOptions
@@ -61,7 +62,7 @@ class Stats:
     """closed; open while nothing is tried; half-open while one call finds out."""
 
 
-class ResilientAdmin(administration.Admin):
+class ResilientAdmin(BlockingAdmin):
     """Administration whose reading calls are repeated until the deadline."""
 
     def __init__(self, resilience: Resilience, deadline_s: float, **login: Unpack[Login]) -> None:
@@ -71,11 +72,12 @@ class ResilientAdmin(administration.Admin):
 
     def read(self, call: Callable[[], Result]) -> Result:
         """Made again while that is worth it."""
-        return self._resilience.repeated(call, self._deadline_s)
+        with within(self._deadline_s):
+            return self._resilience.repeated(call, self._deadline_s)
 
     def change(self, call: Callable[[], Result]) -> Result:
         """Made once."""
-        with self._resilience.attempt():
+        with within(self._deadline_s), self._resilience.attempt():
             return call()
 
 
@@ -83,6 +85,7 @@ class Core:
     """What the client with an event loop and the one without have in common."""
 
     def __init__(self, options: ResilientOptions) -> None:
+        check_options(options, ResilientOptions)
         deadline_s = options.get("deadline_s", 30.0)
         self.login = cast(Login, {name: options[name] for name in Login.__annotations__ if name in options})  # type: ignore[literal-required]
         self.producer_options = cast(
@@ -94,6 +97,13 @@ class Core:
         self.admin = ResilientAdmin(self._resilience, deadline_s, **self.login)
         self._tracing = Tracing() if options.get("tracing", False) else None
         self._stats = Stats()
+
+    def consumer_options(self, options: ReadingOptions) -> ConsumerOptions:
+        """A consumer logs in as the client does, and opens what the client seals."""
+        found: ConsumerOptions = {**self.login, **options}
+        if "payloads" in self.producer_options:
+            found.setdefault("payloads", self.producer_options["payloads"])
+        return found
 
     @contextmanager
     def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
@@ -169,15 +179,14 @@ class ResilientClient:
         on_revoked: AsyncHook | None = None,
         **options: Unpack[ReadingOptions],
     ) -> Consumer[Value]:
-        """A consumer with the same login."""
+        """A consumer with the same login and `payloads`."""
         return Consumer(
             *topics,
             values=values,
             group=group,
             on_assigned=on_assigned,
             on_revoked=on_revoked,
-            **self._core.login,
-            **options,
+            **self._core.consumer_options(options),
         )
 
     def processing(self, record: Record[Any]) -> AbstractContextManager[None]:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.connection import Connection
-from rivven_client.credentials import Login, profile_for
+from rivven_client.credentials import Login, check_options, profile_for
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -56,9 +56,8 @@ CHANGE_S_MAX = 30.0
 
 Headers = Sequence[tuple[str, bytes | None]] | Mapping[str, bytes | None]
 
-_NEVER_WRITTEN = frozenset(
-    {"_PURGE_QUEUE", "NOT_ENOUGH_REPLICAS", "LEADER_NOT_AVAILABLE", "NOT_LEADER_FOR_PARTITION"}
-)
+# _PURGE_QUEUE is not among them: a record whose answer was lost waits in the queue to be sent again.
+_NEVER_WRITTEN = frozenset({"NOT_ENOUGH_REPLICAS", "LEADER_NOT_AVAILABLE", "NOT_LEADER_FOR_PARTITION"})
 _MAYBE_WRITTEN = frozenset(
     {"NOT_ENOUGH_REPLICAS_AFTER_APPEND", "KAFKA_STORAGE_ERROR", "UNKNOWN", "NETWORK_EXCEPTION"}
 )
@@ -98,6 +97,7 @@ class Sender:
     """Hands records to librdkafka and serves its answers."""
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
+        check_options(options, ProducerOptions)
         self._connection = Connection(profile_for(options), program="rivven-client")
         from confluent_kafka import KafkaException
 
@@ -272,7 +272,7 @@ class Sender:
         refusal = self._connection.refusal()
         if answered > self._answered:
             self._connection.accepted()
-            self._refused = 0
+            self._refusal, self._refused = None, 0
         elif refusal is not None and len(self):
             self._refused += 1
             # Sooner, another try may do: a renewal that came too early, for example.
@@ -325,7 +325,7 @@ class Pipeline:
     ) -> None:
         self._sender = sender
         self._on_failure = on_failure
-        self._failure: ClientFailed | None = None
+        self._failure: Exception | None = None
         self._until_turn = TURN_EVERY
         self.unanswered = 0
 
@@ -353,7 +353,10 @@ class Pipeline:
         failure = self._sender.failure(error, message.topic() or "")
         self._failure = self._failure or failure
         if self._on_failure is not None:
-            self._on_failure(failure, Record(message, _bytes(message.value())))
+            try:
+                self._on_failure(failure, Record(message, _bytes(message.value())))
+            except Exception as raised:  # noqa: BLE001 - `check` raises it in the program
+                self._failure = raised
 
     def check(self) -> None:
         """Raise the first failure that nobody has been told of."""

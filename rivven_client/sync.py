@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
 from rivven_client.administration import Admin
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats import BYTES, Format
 from rivven_client.producer import DROP_S, SETTLE_S
-from rivven_client.reading import ConsumerOptions, Hook, Place, Reading, ReadingOptions, record_of, records_of
+from rivven_client.reading import ConsumerOptions, Hook, Reading, ReadingOptions, record_of
 from rivven_client.records import Record, Sent
 from rivven_client.resilient import Core, ResilientOptions, Stats
 from rivven_client.sending import (
@@ -165,6 +165,8 @@ class PipelinedClient(_Producing):
         on_failure: Callable[[ClientFailed, Record[bytes]], None] | None = None,
         **options: Unpack[ProducerOptions],
     ) -> None:
+        if in_flight < 1:
+            raise Refused("in_flight must be at least 1", FailureKind.SETTINGS)
         super().__init__(options)
         self._in_flight = in_flight
         self._pipeline = Pipeline(self._sender, on_failure)
@@ -248,12 +250,18 @@ class Consumer(Generic[Value]):
         self.seek = self._reading.seek
         self.seek_time = self._reading.seek_time
         self.assignment = self._reading.assignment
+        self.pause = self._reading.pause
+        self.resume = self._reading.resume
         self.lag = self._reading.lag
         self.places = self._reading.places
         self.close = self._reading.close
 
     def __enter__(self) -> Self:
-        self._reading.fetch(0)  # joins, and says at once what is wrong
+        try:
+            self._reading.fetch(0)  # joins, and says at once what is wrong
+        except BaseException:
+            self.close()
+            raise
         return self
 
     def __exit__(
@@ -268,22 +276,16 @@ class Consumer(Generic[Value]):
 
     def __next__(self) -> Record[Value]:
         while (message := self._reading.take()) is None:
+            if self._reading.closed:
+                raise StopIteration
             self._reading.fetch(SLICE_S)
         return record_of(message, self._load)
 
     def batches(self, max_records: int = 500) -> Iterator[list[Record[Value]]]:
         """Whatever there is, at most so many records at a time; a batch is processed when the next is asked
         for."""
-        while True:
-            yield records_of(self._reading, next(self), max_records - 1, self._load)
-
-    def pause(self, places: Iterable[Place] | None = None) -> None:
-        """Read nothing of these partitions, or of all that there are now, until `resume`."""
-        self._reading.pause(self._reading.assignment() if places is None else places)
-
-    def resume(self, places: Iterable[Place] | None = None) -> None:
-        """Read them again."""
-        self._reading.resume(self._reading.assignment() if places is None else places)
+        for first in self:
+            yield self._reading.batch(first, max_records, self._load)
 
 
 class ResilientClient:
@@ -329,15 +331,14 @@ class ResilientClient:
         on_revoked: Hook | None = None,
         **options: Unpack[ReadingOptions],
     ) -> Consumer[Value]:
-        """A consumer with the same login."""
+        """A consumer with the same login and `payloads`."""
         return Consumer(
             *topics,
             values=values,
             group=group,
             on_assigned=on_assigned,
             on_revoked=on_revoked,
-            **self._core.login,
-            **options,
+            **self._core.consumer_options(options),
         )
 
     def stats(self) -> Stats:

@@ -37,7 +37,7 @@ class Worker:
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
-    async def run(self, function: Callable[[], Result]) -> Result:
+    def run(self, function: Callable[[], Result]) -> asyncio.Future[Result]:
         """The function's result. Where the caller is cancelled, the function still runs to its end."""
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Result] = loop.create_future()
@@ -51,7 +51,7 @@ class Worker:
                 loop.call_soon_threadsafe(_finish, answer, result)
 
         self._calls.put(call)
-        return await answer
+        return answer
 
     def wait_for(self, hook: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
         """Called by a function that runs here: have the loop run `hook`, and meanwhile serve what it asks

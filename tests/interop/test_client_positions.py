@@ -1,0 +1,207 @@
+"""A consumer never commits or skips a record that the program has not processed, and no client hangs."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from datetime import UTC, datetime
+
+import pytest
+
+from rivven.testing import Broker
+from rivven_client import (
+    JSON,
+    TLS,
+    BadValue,
+    ClientFailed,
+    Consumer,
+    OutcomeUnknown,
+    Payloads,
+    PipelinedClient,
+    Producer,
+    Refused,
+    Unavailable,
+    connection,
+    reading,
+    sync,
+)
+from rivven_client.topics import create_topic
+from rivven_keys.keyring_file import keyring_at
+from rivven_keys.provider import ProviderUnavailable
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with Broker(tls=True) as running:
+        yield running
+
+
+@pytest.fixture
+def login(broker):
+    return broker.settings_for("rivven")
+
+
+@pytest.fixture
+def topic(broker, request):
+    name = request.node.name.replace("[", "-").rstrip("]")
+    create_topic(broker.connection(), name, 2, {}, validate_only=False)
+    return name
+
+
+@pytest.fixture
+def payloads(private_path):
+    keyring = keyring_at(str(private_path / "keyring"))
+    keyring.create()
+    with Payloads(keyring) as opened:
+        yield opened
+
+
+def write(login, topic, values=range(10), **options):
+    with sync.PipelinedClient(**login, **options) as client:
+        for value in values:
+            client.submit(topic, str(value), partition=0)
+
+
+def test_a_batch_that_fails_comes_again_as_a_whole(broker, login, topic):
+    write(login, topic)
+    with pytest.raises(ZeroDivisionError), sync.Consumer(topic, group=topic, **login) as consumer:
+        next(consumer)
+        next(consumer.batches(5))
+        raise ZeroDivisionError
+    assert broker.lag(topic) == 9
+
+
+def test_the_records_before_a_bad_value_in_a_batch_are_handed_out(login, topic):
+    write(login, topic, [0, 1, "{", 3])
+    seen = []
+    with sync.Consumer(topic, values=JSON, **login) as consumer:
+        with pytest.raises(BadValue):
+            for batch in consumer.batches():
+                seen += [record.value for record in batch]
+        assert [*seen, next(consumer).value] == [0, 1, 3]
+
+
+def test_pausing_neither_skips_nor_commits_what_was_fetched_ahead(broker, login, topic):
+    write(login, topic)
+    with sync.Consumer(topic, group=topic, **login) as consumer:
+        next(consumer)
+        consumer.pause()
+        consumer.commit()
+        assert broker.lag(topic) == sum(consumer.lag().values()) == 9
+        consumer.resume()
+        assert next(consumer).offset == 1
+        consumer.seek(topic, 0, 4)
+    assert broker.lag(topic) == 6
+
+
+def test_the_hook_of_an_assignment_may_seek(login, topic):
+    write(login, topic)
+    consumer = sync.Consumer(topic, group=topic, on_assigned=lambda _: consumer.seek(topic, 0, 7), **login)
+    with consumer:
+        assert next(consumer).offset == 7
+
+
+def test_a_start_time_does_not_count_for_a_group_with_offsets(login, topic):
+    write(login, topic)
+    with sync.Admin(**login) as admin:
+        admin.reset_group(topic, topic)
+    with sync.Consumer(topic, group=topic, start=datetime.now(UTC), **login) as consumer:
+        assert next(consumer).offset == 0
+
+
+@pytest.mark.parametrize("group", [None, "renewing"])
+async def test_place_and_pause_outlive_a_change_of_certificates(login, topic, group, tmp_path, monkeypatch):
+    monkeypatch.setattr(reading, "LOOK_EVERY_S", 0)
+    write(login, topic)
+    authority = shutil.copy(login["tls"].ca, tmp_path / "ca.crt")
+    async with Consumer(topic, group=group, commit="manual", **login | {"tls": TLS(authority)}) as consumer:
+        await anext(consumer)
+        await consumer.pause()
+        whole = authority.read_text()
+        for content in (whole[:100], whole):
+            authority.write_text(content)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(consumer), 1)
+        await consumer.resume()
+        assert (await anext(consumer)).offset == 1
+
+
+def test_a_record_waits_for_a_key_service_that_is_down(login, topic, payloads, monkeypatch):
+    def down(*_):
+        raise ProviderUnavailable("no answer")
+
+    write(login, topic, payloads=payloads)
+    monkeypatch.setattr(Payloads, "open", down)
+    with sync.ResilientClient(payloads=payloads, **login) as client, client.consumer(topic) as consumer:
+        with pytest.raises(Unavailable):
+            next(consumer)
+        monkeypatch.undo()
+        assert [next(consumer).value for _ in range(2)] == [b"0", b"1"]
+
+
+async def test_a_cancelled_wait_hands_out_nothing_unopened(login, topic, payloads, monkeypatch):
+    asked, allowed, really_open = threading.Event(), threading.Event(), Payloads.open
+
+    def slowly(*arguments):
+        asked.set()
+        allowed.wait(30)
+        return really_open(*arguments)
+
+    monkeypatch.setattr(Payloads, "open", slowly)
+    async with Consumer(topic, payloads=payloads, **login) as consumer:
+        write(login, topic, payloads=payloads)
+        waiting = asyncio.ensure_future(anext(consumer))
+        await asyncio.to_thread(asked.wait, 30)
+        waiting.cancel()
+        asyncio.get_running_loop().call_soon(allowed.set)
+        assert (await anext(consumer)).value == b"0"
+
+
+async def test_closing_a_consumer_ends_the_loop_of_another_task(login, topic):
+    async def read():
+        return [batch async for batch in consumer.batches()]
+
+    async with Consumer(topic, **login) as consumer:
+        task = asyncio.create_task(read())
+        await asyncio.sleep(0)
+    assert await task == []
+
+
+async def test_a_consumer_that_cannot_start_leaves_no_thread(login):
+    before = set(threading.enumerate())
+    with pytest.raises(Refused):
+        async with Consumer("no-such", **login):
+            pass
+    for thread in set(threading.enumerate()) - before:
+        thread.join(10)
+        assert not thread.is_alive()
+
+
+async def test_a_failing_hook_does_not_hang_a_pipeline(login, topic):
+    async with PipelinedClient(on_failure=lambda *_: 1 / 0, **login) as client:
+        await client.submit(topic, b"x", partition=9)
+        with pytest.raises(ZeroDivisionError):
+            await client.drain()
+    with pytest.raises(ClientFailed, match="closed"):
+        await client.submit(topic, b"x")
+
+
+async def test_a_cancelled_close_answers_every_record(login, topic):
+    producer = Producer(linger_ms=60_000, **login)
+    sent = producer.send(topic, b"x")
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(producer.close(), 0.05)
+    assert isinstance(sent.exception(), OutcomeUnknown)
+
+
+def test_administration_forgets_an_outage_that_is_over(broker, login, topic, monkeypatch):
+    with sync.Admin(**login) as admin:
+        admin.topic(topic)
+        monkeypatch.setattr(connection, "UNREACHABLE_AFTER_S", 1)
+        with broker.unreachable(), pytest.raises(Unavailable):
+            admin.topic(topic)
+        monkeypatch.setattr(connection, "UNREACHABLE_AFTER_S", 3)
+        admin.topic(topic)
+        with broker.slow(2, "DeleteTopics"):
+            admin.delete_topic(topic)

@@ -1,0 +1,45 @@
+"""A slip in the arguments of a client is refused: ignored, it could mean no TLS or no commits."""
+
+import pytest
+
+from rivven_client import Admin, Consumer, PipelinedClient, Producer, Refused, ResilientClient, Unavailable
+from rivven_client.credentials import profile_for
+from rivven_client.resilience import Resilience
+from rivven_client.resilient import ResilientAdmin
+
+
+@pytest.mark.parametrize("client", [Admin, Consumer, PipelinedClient, Producer, ResilientClient])
+def test_an_unknown_argument_is_named(client):
+    with pytest.raises(TypeError, match=r"'bootstrap_servers'.*'servers'"):
+        client(bootstrap_servers="127.0.0.1:1")
+
+
+@pytest.mark.parametrize("option", ["commit", "start"])
+def test_an_unknown_word_is_refused(option):
+    with pytest.raises(Refused, match=option):
+        Consumer("t", servers="127.0.0.1:1", tls=False, **{option: "auto"})
+
+
+def test_a_pipeline_needs_room_for_a_record():
+    with pytest.raises(Refused, match="in_flight"):
+        PipelinedClient(servers="127.0.0.1:1", tls=False, in_flight=0)
+
+
+def test_the_login_of_the_environment_counts_with_servers_of_the_program(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    env = {"XDG_CONFIG_HOME": str(tmp_path), "RIVVEN_USER": "ann", "RIVVEN_PASSWORD": "secret"}
+    settings = profile_for({"servers": "127.0.0.1:1"}, env).settings
+    assert (settings["security.protocol"], settings["sasl.username"]) == ("SASL_SSL", "ann")
+
+
+def test_a_repeat_gets_only_the_rest_of_the_deadline():
+    admin = ResilientAdmin(Resilience(5, 10), 10, servers="127.0.0.1:1", tls=False)
+    timeouts = []
+
+    def fails_once():
+        timeouts.append(admin.connection.timeout_s)
+        if len(timeouts) == 1:
+            raise Unavailable("down")
+
+    admin.read(fails_once)
+    assert timeouts[1] < timeouts[0] <= admin.connection.timeout_s == 10
