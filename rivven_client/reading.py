@@ -537,7 +537,7 @@ def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record
         return Record(message, content)
     try:
         return Record(message, load(content))
-    except Exception as error:  # formats of other libraries raise their own classes
+    except ValueError as error:
         raise _bad_value(message, error) from error
 
 

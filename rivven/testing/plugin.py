@@ -32,14 +32,18 @@ class _Pool:
 
     def broker(self, options: dict[str, Any]) -> Broker:
         """One that is as at the start."""
-        from rivven.testing.broker import Broker
+        from rivven.testing.broker import Broker, BrokerFailed
+        from rivven_client.failures import ClientFailed
 
         key = repr(sorted(options.items()))
-        found = self._brokers.get(key)
-        if found is None:
-            found = self._brokers[key] = Broker(**options).start()
-        else:
-            found.reset()
+        if (found := self._brokers.get(key)) is not None:
+            try:
+                found.reset()
+                return found
+            except (BrokerFailed, ClientFailed, RuntimeError):
+                # An earlier test stopped it or left a consumer in a group. That must not fail this test.
+                found.stop()
+        found = self._brokers[key] = Broker(**options).start()
         return found
 
     def stop(self) -> None:

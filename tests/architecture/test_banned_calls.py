@@ -215,6 +215,7 @@ def test_exceptions_are_still_needed(rule: Rule) -> None:
 # Only dispatch turns the unexpected into an answer. Elsewhere a broad clause cleans up and raises again, or
 # is the outermost frame of a thread, task or process, where an error would otherwise vanish.
 BROAD_CLAUSES = {
+    "rivven_client.sending": "what the hook of a program raises is raised by its next call",
     "rivven.api.dispatch": "turns the unexpected into the API's own error",
     "rivven.audit.sinks": "whatever a sink raises is that sink's failure, not its thread's",
     "rivven.http.admin.guard": "turns the unexpected into a problem document, as dispatch does",

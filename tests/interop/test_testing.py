@@ -269,3 +269,18 @@ def test_what_is_wrong_is_said_and_nothing_is_left(tmp_path: Path, monkeypatch: 
             pass
     with pytest.raises(RuntimeError, match="does not run"):
         broker.records("t")
+
+
+def test_what_a_failed_test_leaves_open_does_not_fail_the_next(_rivven_brokers) -> None:
+    from rivven_client import sync
+
+    options = {"topics": ["left-open"]}
+    login = _rivven_brokers.broker(options).settings_for("rivven")
+    with sync.Producer(**login) as producer:
+        producer.send("left-open", b"x")
+    with sync.Consumer("left-open", group="g", commit="manual", **login) as consumer:
+        next(consumer)
+        broker = _rivven_brokers.broker(options)
+        assert broker.records("left-open") == []
+    broker.stop()
+    assert _rivven_brokers.broker(options).records("left-open") == []
