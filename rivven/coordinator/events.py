@@ -7,10 +7,9 @@ event per key is all that compaction must keep. Volatile events never reach a jo
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from rivven.coordinator.group import Group
+from rivven.coordinator.group import Group, GroupStored
 
 
 class CommittedOffset(NamedTuple):
@@ -21,33 +20,6 @@ class CommittedOffset(NamedTuple):
     metadata: str
     commit_ms: int
     expire_ms: int = -1
-
-
-@dataclass(frozen=True, slots=True)
-class StoredMember:
-    """A member as it is kept on disk: of its assignors only the chosen one's metadata."""
-
-    member_id: str
-    instance_id: str | None
-    client_id: str
-    client_host: str
-    rebalance_timeout_ms: int
-    session_timeout_ms: int
-    subscription: bytes
-    assignment: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class GroupStored:
-    """Durable: a generation got its assignments, a group became empty, or a static member took a new id."""
-
-    group_id: str
-    protocol_type: str
-    generation: int
-    protocol: str | None
-    leader: str | None
-    state_since_ms: int
-    members: tuple[StoredMember, ...]
 
 
 @dataclass(frozen=True, slots=True)

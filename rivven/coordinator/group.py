@@ -1,8 +1,7 @@
-"""What a classic consumer group is: its members, where its rebalance stands, and who waits for an answer.
+"""A classic consumer group: its members, the state of its rebalance, and who waits for an answer.
 
-Pure values with the small mutations that keep their indexes true. It takes no decision, knows no clock and
-gives no answers: `turn` and `rebalance` do. A `Group` holds both what is durable (members, generation,
-assignments) and what is not (waiting tickets, deadlines); `stored` gives the durable part.
+A `Group` holds what is durable (members, generation, assignments) and what is not (waiting tickets and
+deadlines); `stored` returns the durable part. Decisions are made in `transition` and `rebalance`.
 """
 
 from __future__ import annotations
@@ -10,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-
-from rivven.coordinator.events import GroupStored, StoredMember
 
 Protocols = tuple[tuple[str, bytes], ...]
 """(assignor name, metadata) in the member's order of preference; metadata is never looked into here."""
@@ -25,6 +22,33 @@ class GroupState(StrEnum):
     COMPLETING = "CompletingRebalance"
     STABLE = "Stable"
     DEAD = "Dead"
+
+
+@dataclass(frozen=True, slots=True)
+class StoredMember:
+    """A member as it is kept on disk: of its assignors only the chosen one's metadata."""
+
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    client_host: str
+    rebalance_timeout_ms: int
+    session_timeout_ms: int
+    subscription: bytes
+    assignment: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class GroupStored:
+    """Durable: a generation got its assignments, a group became empty, or a static member took a new id."""
+
+    group_id: str
+    protocol_type: str
+    generation: int
+    protocol: str | None
+    leader: str | None
+    state_since_ms: int
+    members: tuple[StoredMember, ...]
 
 
 @dataclass(frozen=True, slots=True)

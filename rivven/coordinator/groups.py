@@ -6,7 +6,7 @@ Pure (see `machine.state_machine`). Two layers that never mix:
 * volatile: `_groups`, groups as they live now, with waiting tickets and deadlines. A group without an entry
   is read from the durable layer: nobody waits, and every member has a full session before it.
 
-Decisions about one group are taken in a `Turn` on a copy; `apply` puts the copy in place.
+Decisions about one group are taken in a `Transition` on a copy; `apply` puts the copy in place.
 """
 
 from __future__ import annotations
@@ -41,15 +41,14 @@ from rivven.coordinator.events import (
     GroupMoved,
     GroupRemoved,
     GroupRested,
-    GroupStored,
     OffsetRemoved,
     OffsetStored,
     SessionRenewed,
     VolatileEvent,
 )
-from rivven.coordinator.group import Group, GroupState, restored
+from rivven.coordinator.group import Group, GroupState, GroupStored, restored
 from rivven.coordinator.settings import GroupSettings
-from rivven.coordinator.turn import Turn
+from rivven.coordinator.transition import Transition
 from rivven.errors import ErrorCode
 from rivven.machine.state_machine import JournalRecord, Outcome, Wake
 from rivven.machine.timers import Timers
@@ -159,18 +158,18 @@ class GroupMachine:
         error = joining.check(command, group, self._settings)
         if error is not ErrorCode.NONE:
             return _answer(ticket, JoinReply(error, command.member_id))
-        turn = Turn(group or Group(command.group_id), self._settings, now_ms)
-        joining.join(turn, command, ticket)
-        return _outcome(turn)
+        transition = Transition(group or Group(command.group_id), self._settings, now_ms)
+        joining.join(transition, command, ticket)
+        return _outcome(transition)
 
     def _sync(self, command: SyncGroup, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
         error = membership.check_sync(command, group)
         if error is not ErrorCode.NONE or group is None:
             return _answer(ticket, SyncReply(error))
-        turn = Turn(group, self._settings, now_ms)
-        membership.sync(turn, command, ticket)
-        return _outcome(turn)
+        transition = Transition(group, self._settings, now_ms)
+        membership.sync(transition, command, ticket)
+        return _outcome(transition)
 
     def _heartbeat(self, command: Heartbeat, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
@@ -184,9 +183,9 @@ class GroupMachine:
         group = self.group(command.group_id, now_ms)
         if group is None:
             return _answer(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
-        turn = Turn(group, self._settings, now_ms)
-        turn.answer(ticket, membership.leave(turn, command))
-        return _outcome(turn)
+        transition = Transition(group, self._settings, now_ms)
+        transition.answer(ticket, membership.leave(transition, command))
+        return _outcome(transition)
 
     def _wake(self, _command: Wake, _ticket: int | None, now_ms: int) -> Outcome:
         due, again = self._timers.due(now_ms, GROUPS_PER_WAKE)
@@ -197,14 +196,14 @@ class GroupMachine:
         for group_id in due:
             group = self.group(group_id, now_ms)
             assert group is not None, "a timer outlived its group"
-            turn = Turn(group, self._settings, now_ms)
-            if membership.deadlines_passed(turn) or group_id not in self._groups:
-                volatile += turn.volatile
+            transition = Transition(group, self._settings, now_ms)
+            if membership.deadlines_passed(transition) or group_id not in self._groups:
+                volatile += transition.volatile
             else:
                 volatile.append(DeadlineSeen(group_id))
-            events += turn.events
-            replies += turn.replies
-            deadline = turn.group.next_deadline()
+            events += transition.events
+            replies += transition.replies
+            deadline = transition.group.next_deadline()
             if deadline is not None:
                 wakes.append(deadline)
         return Outcome(tuple(events), tuple(volatile), tuple(replies), min(wakes, default=None))
@@ -342,8 +341,13 @@ def _answer(
     return Outcome(events, volatile, () if ticket is None else ((ticket, value),))
 
 
-def _outcome(turn: Turn) -> Outcome:
-    return Outcome(tuple(turn.events), turn.volatile, tuple(turn.replies), turn.group.next_deadline())
+def _outcome(transition: Transition) -> Outcome:
+    return Outcome(
+        tuple(transition.events),
+        transition.volatile,
+        tuple(transition.replies),
+        transition.group.next_deadline(),
+    )
 
 
 def _renewal(group: Group, member_id: str, now_ms: int) -> SessionRenewed:

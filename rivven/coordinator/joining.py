@@ -11,7 +11,7 @@ from rivven.coordinator import rebalance
 from rivven.coordinator.commands import JoinGroup, JoinReply
 from rivven.coordinator.group import Group, GroupState, Member
 from rivven.coordinator.settings import MEMBER_BYTES_MAX, GroupSettings, name_fits
-from rivven.coordinator.turn import Turn
+from rivven.coordinator.transition import Transition
 from rivven.errors import ErrorCode
 
 
@@ -62,22 +62,22 @@ def check_member(group: Group, member_id: str, instance_id: str | None) -> Error
     return ErrorCode.NONE if member_id in group.members else ErrorCode.UNKNOWN_MEMBER_ID
 
 
-def join(turn: Turn, command: JoinGroup, ticket: int | None) -> None:
+def join(transition: Transition, command: JoinGroup, ticket: int | None) -> None:
     """Decide a join that `check` let pass."""
-    group = turn.group
+    group = transition.group
     if command.member_id in group.pending:
-        _add(turn, command, command.member_id, ticket)
+        _add(transition, command, command.member_id, ticket)
     elif command.member_id:
-        _join_again(turn, command, ticket)
+        _join_again(transition, command, ticket)
     elif command.instance_id is not None:
-        _join_static(turn, command, ticket)
+        _join_static(transition, command, ticket)
     else:
         member_id = f"{command.client_id}-{command.fresh_id}"
         if command.require_member_id:
-            group.pending[member_id] = turn.now_ms + command.session_timeout_ms
-            turn.answer(ticket, JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id))
+            group.pending[member_id] = transition.now_ms + command.session_timeout_ms
+            transition.answer(ticket, JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id))
         else:
-            _add(turn, command, member_id, ticket)
+            _add(transition, command, member_id, ticket)
 
 
 def _has_room(command: JoinGroup, group: Group, settings: GroupSettings) -> bool:
@@ -88,58 +88,64 @@ def _has_room(command: JoinGroup, group: Group, settings: GroupSettings) -> bool
     return len(group.members) + len(group.pending) < settings.max_size
 
 
-def _add(turn: Turn, command: JoinGroup, member_id: str, ticket: int | None) -> None:
-    turn.add(_member(command, member_id), command.protocol_type, ticket)
-    rebalance.prepare_or_complete(turn)
+def _add(transition: Transition, command: JoinGroup, member_id: str, ticket: int | None) -> None:
+    transition.add(_member(command, member_id), command.protocol_type, ticket)
+    rebalance.prepare_or_complete(transition)
 
 
-def _join_static(turn: Turn, command: JoinGroup, ticket: int | None) -> None:
-    group = turn.group
+def _join_static(transition: Transition, command: JoinGroup, ticket: int | None) -> None:
+    group = transition.group
     assert command.instance_id is not None
     member_id = f"{command.instance_id}-{command.fresh_id}"
     old_id = group.statics.get(command.instance_id)
     if old_id is None:
-        _add(turn, command, member_id, ticket)
+        _add(transition, command, member_id, ticket)
         return
     old_leader = group.leader
-    turn.rename_static(old_id, member_id)
+    transition.rename_static(old_id, member_id)
     group.put(_updated(group.members[member_id], command))
     if group.state is GroupState.STABLE and group.select_protocol() == group.protocol:
         # A restart within the session: the assignment stays, nobody else notices, but the new id is durable.
-        turn.renew_session(member_id)
-        turn.store()
-        turn.answer(ticket, _returned_static(turn, member_id, old_leader, command.can_skip_assignment))
+        transition.renew_session(member_id)
+        transition.store()
+        transition.answer(
+            ticket, _returned_static(transition, member_id, old_leader, command.can_skip_assignment)
+        )
         return
     group.joining[member_id] = ticket
-    rebalance.prepare_or_complete(turn)
+    rebalance.prepare_or_complete(transition)
 
 
-def _returned_static(turn: Turn, member_id: str, old_leader: str | None, can_skip: bool) -> JoinReply:
+def _returned_static(
+    transition: Transition, member_id: str, old_leader: str | None, can_skip: bool
+) -> JoinReply:
     """The answer without a rebalance. A leader that cannot skip assigning must not think that it leads, so
     it is told the old leader id (KIP-814)."""
-    reply = turn.generation_for(member_id, skip_assignment=can_skip and turn.group.leader == member_id)
+    reply = transition.generation_for(
+        member_id, skip_assignment=can_skip and transition.group.leader == member_id
+    )
     if can_skip:
         return reply
     return replace(reply, leader=old_leader or "", members=())
 
 
-def _join_again(turn: Turn, command: JoinGroup, ticket: int | None) -> None:
-    group, member_id = turn.group, command.member_id
+def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) -> None:
+    group, member_id = transition.group, command.member_id
     member = group.members[member_id]
     same = member.protocols == command.protocols
     if same and group.state is GroupState.COMPLETING:
         # The answer to its join was lost on the way: once more.
-        turn.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
+        transition.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         group.unsynced.add(member_id)
-        turn.renew_session(member_id)
-        turn.answer_join(member_id, ticket)
+        transition.renew_session(member_id)
+        transition.answer_join(member_id, ticket)
         return
     if same and group.state is GroupState.STABLE and member_id != group.leader:
-        turn.renew_session(member_id)
-        turn.answer_join(member_id, ticket)
+        transition.renew_session(member_id)
+        transition.answer_join(member_id, ticket)
         return
-    turn.rejoin(_updated(member, command), ticket)
-    rebalance.prepare_or_complete(turn)
+    transition.rejoin(_updated(member, command), ticket)
+    rebalance.prepare_or_complete(transition)
 
 
 def _updated(member: Member, command: JoinGroup) -> Member:

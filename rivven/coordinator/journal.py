@@ -18,7 +18,7 @@ from typing import Protocol
 from rivven.clock import Clock
 from rivven.errors import RivvenError
 from rivven.log.reading import ReadResult
-from rivven.machine.journal import JournalCorrupt
+from rivven.machine.journal import Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, crc_matches, iterate_batches, read_records
 from rivven.records.record import Record
@@ -61,24 +61,21 @@ class _Append:
 
     __slots__ = ("future", "records", "size")
 
-    def __init__(self, records: Sequence[JournalRecord], future: asyncio.Future[None]) -> None:
+    def __init__(self, records: Sequence[JournalRecord], future: asyncio.Future[int]) -> None:
         self.records = records
         self.future = future
         self.size = sum(len(key or b"") + len(value or b"") + RECORD_OVERHEAD_BYTES for key, value in records)
-
-    def succeed(self) -> None:
-        if not self.future.done():
-            self.future.set_result(None)
 
     def fail(self, error: RivvenError) -> None:
         if not self.future.done():
             self.future.set_exception(error)
 
 
-class PartitionJournal:
+class PartitionJournal(Journal):
     """`machine.journal.Journal` over a `PartitionStore`; belongs to the event loop."""
 
     def __init__(self, store: PartitionStore, clock: Clock) -> None:
+        super().__init__()
         self._store = store
         self._clock = clock
         self._unwritten: list[_Append] = []
@@ -93,7 +90,7 @@ class PartitionJournal:
     def compaction_due(self) -> bool:
         return False
 
-    async def compact(self, records: Iterable[JournalRecord]) -> None:
+    async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
         """Nothing: the log compacts the topic by key."""
 
     async def load(self) -> AsyncIterator[JournalRecord]:
@@ -113,7 +110,7 @@ class PartitionJournal:
             offset = result.next_offset
             await asyncio.sleep(0)
 
-    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[None]:
+    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
         """See `Journal.append`; raises at once when an earlier batch was lost."""
         if self._broken is not None:
             raise self._broken
@@ -132,12 +129,11 @@ class PartitionJournal:
         self._write()
 
     async def _committed_up_to(self, last_offset: int) -> None:
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiter = _Append((), future)
-        self._store.when_committed(
-            last_offset, lambda error: waiter.succeed() if error is None else waiter.fail(error)
-        )
-        await future
+        result: asyncio.Future[RivvenError | None] = asyncio.get_running_loop().create_future()
+        self._store.when_committed(last_offset, result.set_result)
+        error = await asyncio.shield(result)  # the store calls back even if this task is cancelled
+        if error is not None:
+            raise error
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -179,7 +175,7 @@ class PartitionJournal:
             self._broken = error
         for append in appends:
             if self._broken is None:
-                append.succeed()
+                self._hand_out(append.records, append.future)
             else:
                 append.fail(self._broken)
         if self._refusal is not None and not self._written:

@@ -15,15 +15,8 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from rivven.coordinator.events import (
-    CommittedOffset,
-    DurableEvent,
-    GroupRemoved,
-    GroupStored,
-    OffsetRemoved,
-    OffsetStored,
-    StoredMember,
-)
+from rivven.coordinator.events import CommittedOffset, DurableEvent, GroupRemoved, OffsetRemoved, OffsetStored
+from rivven.coordinator.group import GroupStored, StoredMember
 from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data

@@ -1,53 +1,81 @@
-"""The seam between a machine's runner and where its events are kept.
+"""The journal: where the events of a machine are kept, and who decides their order.
 
-Implementations: `local_journal.LocalJournal` (a file, for metadata) and the coordinator's journal over an
-internal partition. A journal knows records, not events.
+A journal stores records and does not know what they mean. `LocalJournal` keeps the metadata of a single node
+in a file, and the coordinator's journal keeps groups in an internal partition.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import Protocol
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.state_machine import JournalRecord
 
 
-class Journal(Protocol):
-    """An ordered, durable sequence of records with one writer.
+@dataclass(slots=True)
+class Entry:
+    """The records of one committed append. Its index is one higher than that of the entry before it."""
 
-    * One `append` is atomic: `load` gives all of its records or none.
-    * Futures of `append` complete in call order, on the event loop.
-    * After a failed append none of its records, and none of any append made before the failure was reported,
-      will ever be loaded; or else the journal refuses every further append until it is opened anew. So a
-      caller that falls back to what is committed agrees with what a restart will find.
+    index: int
+    records: Sequence[JournalRecord]
+
+
+class Journal(ABC):
+    """One node's access to an ordered, durable sequence of entries. Every journal promises the following.
+
+    * An entry is atomic: all of its records are committed, or none.
+    * Every committed entry goes to `on_entry` once and in order, whichever node appended it.
+    * After a failed append, neither it nor any append made before the failure was reported is ever
+      committed, or else the journal refuses all appends until it is opened again. A caller that falls back
+      to the committed state therefore agrees with what a restart will find.
+    * When another node's entry is committed, the appends that this node has in flight fail, because they
+      were decided without that entry.
     """
 
-    def load(self) -> AsyncIterator[JournalRecord]:
-        """All records in order (an async generator); called once, before the first append."""
-        ...
+    def __init__(self) -> None:
+        self.committed_index = 0
+        """The index of the newest committed entry. The journal of a single node has nobody to compare
+        indexes with, so it does not store them: what it loads has index 0."""
+        self.on_entry: Callable[[Entry], None] = lambda entry: None
+        """Receives each committed entry on the event loop. It must not raise or call the journal."""
 
-    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[None]:
-        """Add records; the future completes once they are durable. May raise RivvenError at once."""
-        ...
+    @abstractmethod
+    def load(self) -> AsyncIterator[JournalRecord]:
+        """Yield the records up to `committed_index`. This is called once, before the first append."""
+
+    @abstractmethod
+    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
+        """Propose an entry. The future gets its index once it is committed; futures complete in order.
+
+        May raise RivvenError at once, which does not affect earlier appends.
+        """
 
     @property
+    @abstractmethod
     def compaction_due(self) -> bool:
-        """Whether rewriting the journal would now save enough; always False where it compacts itself."""
-        ...
+        """Whether a snapshot would now save enough space. Always False if the store compacts itself."""
 
-    async def compact(self, records: Iterable[JournalRecord]) -> None:
-        """Replace everything appended before this call by `records`; appends meanwhile are kept after them.
+    @abstractmethod
+    async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
+        """Replace the entries up to `index` by a snapshot of the state that they led to.
 
-        The caller has no append in flight when it calls. `records` is consumed piecemeal, with pauses for the
-        loop.
+        A snapshot older than `committed_index` is dropped. The caller has no append in flight when it calls;
+        entries that are appended while this runs are kept after the snapshot.
         """
-        ...
 
+    @abstractmethod
     async def close(self) -> None:
-        """Make everything durable and let go of the store."""
-        ...
+        """Make everything durable and release the store."""
+
+    def _hand_out(self, records: Sequence[JournalRecord], appended: asyncio.Future[int] | None) -> None:
+        """Announce the next committed entry. `appended` is its future if this node proposed it."""
+        self.committed_index += 1
+        if appended is not None and not appended.done():
+            appended.set_result(self.committed_index)
+        self.on_entry(Entry(self.committed_index, records))
 
 
 class JournalFailed(RivvenError):

@@ -29,7 +29,7 @@ from rivven.log.reserve import Ahead
 from rivven.log.sealing import FrameRefused
 from rivven.log.threads import Threads
 from rivven.machine import journal_end, journal_frames
-from rivven.machine.journal import JournalCorrupt, JournalFailed
+from rivven.machine.journal import Journal, JournalCorrupt, JournalFailed
 from rivven.machine.journal_frames import (
     FILE_HEADER,
     FRAME,
@@ -55,9 +55,11 @@ PENDING_BYTES_MAX = 64 * 1024 * 1024
 COMPACTION_BYTES_MIN = 4 * 1024 * 1024
 """The file is not rewritten below this size: reading it back takes a few tens of ms."""
 
+_Append = tuple[Sequence[JournalRecord], asyncio.Future[int]]
 
-class LocalJournal:
-    """Implements `machine.journal.Journal` and `log.committer.Syncable`. Belongs to the event loop.
+
+class LocalJournal(Journal):
+    """Implements `log.committer.Syncable`. Belongs to the event loop.
 
     `path` is a file in the directory the committer serves. With a `key` what is written is sealed; with
     `was_sealed` as well it has to be there and sealed: a plain file in its place, or none, is refused.
@@ -73,6 +75,7 @@ class LocalJournal:
         *,
         was_sealed: bool = False,
     ) -> None:
+        super().__init__()
         self._files = files
         self._path = path
         self._committer = committer
@@ -87,9 +90,9 @@ class LocalJournal:
         self._ahead = Ahead()
         self._durable = 0
         self._base = 0
-        self._pending: list[tuple[bytes, asyncio.Future[None]]] = []
+        self._pending: list[tuple[bytes, _Append]] = []
         self._pending_bytes = 0
-        self._round: list[asyncio.Future[None]] = []
+        self._round: list[_Append] = []
         self._round_error: OSError | None = None
         """Set on the commit thread when a round's frames were cut back; read on the loop at the round's end.
         """
@@ -209,7 +212,7 @@ class LocalJournal:
 
     # -- appending -------------------------------------------------------------------------------------------
 
-    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[None]:
+    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
         """See `Journal.append`. Raises JournalFailed when the directory is offline or cannot keep up."""
         if self._failure is not None:
             raise JournalFailed(self._failure.message)
@@ -221,8 +224,8 @@ class LocalJournal:
             or self._pending_bytes + len(payload) > PENDING_BYTES_MAX
         ):
             raise JournalFailed("the change is too large for the journal")
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._pending.append((payload, future))
+        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._pending.append((payload, (records, future)))
         self._pending_bytes += len(payload)
         if not self._switching:
             self._committer.mark_dirty(self)
@@ -233,7 +236,7 @@ class LocalJournal:
         if self._switching or not self._pending:
             return NOTHING
         payloads = [payload for payload, _ in self._pending]
-        self._round = [future for _, future in self._pending]
+        self._round = [append for _, append in self._pending]
         self._pending = []
         self._pending_bytes = 0
         return SyncPlan(jobs=(partial(self._write_round, payloads),))
@@ -241,31 +244,30 @@ class LocalJournal:
     def synced(self) -> None:
         """The round ended: its appends are durable, or were cut back because the disk is full."""
         error, self._round_error = self._round_error, None
-        futures, self._round = self._round, []
+        appends, self._round = self._round, []
         if error is None:
-            for future in futures:
-                if not future.done():
-                    future.set_result(None)
+            for records, future in appends:
+                self._hand_out(records, future)
         else:
             # Appends made since the round began rest on what was lost: they fail with it.
-            futures += [future for _, future in self._pending]
+            appends += [append for _, append in self._pending]
             self._pending = []
             self._pending_bytes = 0
-            self._fail(futures, JournalFailed("the broker's disk is full"))
+            self._fail(appends, JournalFailed("the broker's disk is full"))
         self._wake_idle()
 
     def sync_failed(self, error: OSError) -> None:
         """The directory is offline: nothing more will be journaled until the next start."""
         self._failure = JournalFailed("the log directory is offline")
-        futures = [*self._round, *(future for _, future in self._pending)]
+        appends = [*self._round, *(append for _, append in self._pending)]
         self._round, self._pending, self._pending_bytes = [], [], 0
         _log.error("%s: %s", self._path, error)
-        self._fail(futures, self._failure)
+        self._fail(appends, self._failure)
         self._wake_idle()
 
     @staticmethod
-    def _fail(futures: Iterable[asyncio.Future[None]], error: JournalFailed) -> None:
-        for future in futures:
+    def _fail(appends: Iterable[_Append], error: JournalFailed) -> None:
+        for _, future in appends:
             if not future.done():
                 future.set_exception(error)
 
@@ -312,10 +314,12 @@ class LocalJournal:
             return False
         return self._form.worn or self._end > max(COMPACTION_BYTES_MIN, 2 * self._base)
 
-    async def compact(self, records: Iterable[JournalRecord]) -> None:
+    async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
         """See `Journal.compact`. A full disk leaves the old file in place; raises JournalFailed otherwise."""
         if self._round or self._pending or self._since is not None:
             raise RuntimeError("compact with appends in flight")
+        if index != self.committed_index:
+            return
         self._since = []
         payloads: list[bytes] = []
         try:

@@ -1,14 +1,14 @@
-"""Drives one machine: journals what it decides, replies after commit, wakes it in time.
+"""Drives one machine: appends what it decides to the journal, and applies what the journal commits.
 
-Two instances of the machine exist. The *speculative* one has seen every decision and is all that `decide`
-looks at; the *committed* one has seen only what the journal made durable and is what everybody else reads.
-The runner takes no decision of its own and performs no effect: listeners do, after commit.
+There are two instances of the machine. The *speculative* one has seen every decision, and only `decide` reads
+it. The *committed* one has seen only the entries that the journal handed out, whichever node decided them,
+and everybody else reads it. The runner has no effects of its own; listeners start those after a commit.
 
-    submit -> decide (speculative) -> journal.append -> apply to speculative
-           -> [durable] apply to committed -> listeners -> replies
+    submit -> decide -> journal.append -> apply to speculative
+    committed entry -> apply to committed -> listeners -> replies, if this node decided it
 
-Replies leave in the order of their commands' journal position: an answer without events of its own still
-waits for the commits before it, because the state it speaks of may depend on them.
+Replies leave in the order of their commands. A reply without events still waits for the commits before it,
+because it may describe a state that depends on them.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
 from rivven.errors import RivvenError
-from rivven.machine.journal import Journal, JournalCorrupt
-from rivven.machine.state_machine import MachineStopped, Outcome, StateMachine, Wake
+from rivven.machine.journal import Entry, Journal, JournalCorrupt
+from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, StateMachine, Wake
 from rivven.tasks import Tasks
 
 _log = logging.getLogger("rivven.machine")
@@ -45,12 +45,12 @@ SNAPSHOT_SLICE = 1_000
 """Events of a snapshot made per turn of the event loop."""
 
 
-class _Entry:
+class _Decision:
     """One decided command on its way to commit."""
 
     __slots__ = ("durable", "events", "replies")
 
-    def __init__(self, outcome: Outcome, durable: asyncio.Future[None] | None) -> None:
+    def __init__(self, outcome: Outcome, durable: asyncio.Future[int] | None) -> None:
         self.events = outcome.events
         self.replies = outcome.replies
         self.durable = durable
@@ -68,16 +68,21 @@ class Runner(Generic[M]):
         self._tasks = tasks
         self.committed: M = machine_factory()
         """What is durable. Read it without waiting; never change it."""
+        self.applied_index = 0
+        """The index of the newest entry in `committed`."""
         self.on_commit: list[Callable[[tuple[Any, ...]], None]] = []
         """Called with the events of a command once they are in `committed`, before its replies leave. A
         listener starts effects; it must not submit."""
         self._speculative: M = machine_factory()
-        self._entries: deque[_Entry] = deque()
+        self._decisions: deque[_Decision] = deque()
+        self._entries: deque[Entry] = deque()
+        """Entries that the journal has handed out and that are not applied yet."""
+        self._refusal: RivvenError | None = None
+        """Why the journal refused an append, until the appends before it have ended."""
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._next_ticket = 0
         self._running = False
         self._compacting = False
-        self._commits = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0
 
@@ -86,12 +91,11 @@ class Runner(Generic[M]):
 
         Raises JournalCorrupt for a record the machine cannot read, and what the journal raises.
         """
+        self._journal.on_entry = self._receive
+        self.applied_index = self._journal.committed_index
         count = 0
         async for record in self._journal.load():
-            try:
-                event = self.committed.decode(record)
-            except ValueError as error:
-                raise JournalCorrupt(f"record {count} of the journal: {error}") from error
+            event = self._decode(record, "record", count)
             if event is not None:
                 self.committed.apply(event)
                 self._speculative.apply(event)
@@ -101,10 +105,16 @@ class Runner(Generic[M]):
         self._running = True
         self.wake()
 
+    def _decode(self, record: JournalRecord, unit: str, number: int) -> Any | None:
+        try:
+            return self.committed.decode(record)
+        except ValueError as error:
+            raise JournalCorrupt(f"{unit} {number} of the journal: {error}") from error
+
     @property
     def pending(self) -> int:
         """Commands decided but not yet committed."""
-        return len(self._entries)
+        return len(self._decisions)
 
     def submit(self, command: Any) -> asyncio.Future[Any]:
         """Decide a command now; the future gets its reply when that is due.
@@ -112,10 +122,10 @@ class Runner(Generic[M]):
         Fails with the RivvenError the machine replied, with the journal's error, or with MachineStopped.
         """
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._catch_up()
         if not self._running or len(self._waiting) >= WAITING_MAX:
             future.set_exception(MachineStopped("this broker is not ready for the request"))
             return future
-        self._catch_up()
         ticket = self._next_ticket
         self._next_ticket = ticket + 1
         self._waiting[ticket] = future
@@ -124,10 +134,10 @@ class Runner(Generic[M]):
 
     def wake(self) -> None:
         """Give the machine a `Wake` now."""
-        if not self._running:
-            return
         self._cancel_timer()
         self._catch_up()
+        if not self._running:
+            return
         decided = False
         try:
             self._decide(Wake(), None)
@@ -140,7 +150,7 @@ class Runner(Generic[M]):
         """Refuse new commands, wait for what is in flight, fail who still waits, close the journal."""
         self._running = False
         self._cancel_timer()
-        in_flight = [entry.durable for entry in self._entries if entry.durable is not None]
+        in_flight = [decision.durable for decision in self._decisions if decision.durable is not None]
         if in_flight:
             await asyncio.wait(in_flight)
             await asyncio.sleep(0)  # their callbacks run before the journal closes
@@ -164,20 +174,24 @@ class Runner(Generic[M]):
             self._journal_events(outcome)
             return
         self._apply_speculative(outcome)
-        if self._entries:
+        if self._decisions:
             if outcome.replies:
-                self._entries.append(_Entry(outcome, None))
+                self._decisions.append(_Decision(outcome, None))
         else:
             self._reply(outcome.replies)
 
     def _journal_events(self, outcome: Outcome) -> None:
+        if self._refusal is not None:
+            return  # its ticket fails together with the refused one
         encode = self._speculative.encode
         try:
             durable = self._journal.append([encode(event) for event in outcome.events])
         except RivvenError as error:
-            self._journal_failed(error)
+            # Earlier appends may still be committed, so the machine is rebuilt only after they have ended.
+            self._refusal = error
+            self._settle()
             return
-        self._entries.append(_Entry(outcome, durable))
+        self._decisions.append(_Decision(outcome, durable))
         self._apply_speculative(outcome)
         durable.add_done_callback(self._progressed)
 
@@ -192,48 +206,68 @@ class Runner(Generic[M]):
 
     # -- committing ------------------------------------------------------------------------------------------
 
-    def _progressed(self, durable: asyncio.Future[None]) -> None:
-        _failure(durable)  # an entry already thrown away: its error is looked at, or asyncio would report it
+    def _receive(self, entry: Entry) -> None:
+        self._entries.append(entry)
+        if not self._decisions:  # otherwise the callback of an append is about to run
+            asyncio.get_running_loop().call_soon(self._catch_up)
+
+    def _progressed(self, durable: asyncio.Future[int]) -> None:
+        _failure(durable)  # asyncio reports an error that nobody has read, even for a discarded decision
         self._settle()
 
     def _catch_up(self) -> None:
-        """Settle an append that is done but whose callback is still to come.
-
-        Had it failed, deciding now would build on what is lost.
-        """
-        head = self._entries[0].durable if self._entries else None
-        if head is not None and head.done():
+        """Take in what the journal has reported, so that nothing is decided on an outdated state."""
+        oldest = self._decisions[0].durable if self._decisions else None
+        if self._running and (self._entries or (oldest is not None and oldest.done())):
             self._settle()
 
     def _settle(self) -> None:
-        """Commit what is durable, in order; forget everything if something failed."""
-        entries = self._entries
-        while entries:
-            entry = entries[0]
-            if entry.durable is not None:
-                if not entry.durable.done():
-                    return
-                error = _failure(entry.durable)
-                if error is not None:
-                    self._journal_failed(error)
-                    return
-            entries.popleft()
-            self._commit(entry)
+        """Apply the committed entries in order, and answer the commands that waited for them."""
+        decisions, entries = self._decisions, self._entries
+        while decisions:
+            decision = decisions[0]
+            if decision.durable is None:
+                self._reply(decisions.popleft().replies)
+            elif not decision.durable.done():
+                return
+            elif (error := _failure(decision.durable)) is not None:
+                self._journal_failed(error)
+            else:
+                index = entries.popleft().index
+                assert index == decision.durable.result(), "the journal committed an outdated decision"
+                decisions.popleft()
+                try:
+                    self._commit(index, decision.events)  # our own entry need not be decoded again
+                finally:
+                    self._reply(decision.replies)
+        if self._refusal is not None:
+            self._journal_failed(self._refusal)
+        while entries and self._running:
+            self._follow(entries.popleft())
         if self._journal.compaction_due and self._running and not self._compacting:
             self._compacting = True
             self._tasks.spawn(self._compact(), "journal compaction")
 
-    def _commit(self, entry: _Entry) -> None:
-        self._commits += 1
+    def _follow(self, entry: Entry) -> None:
+        """Apply an entry of another node. One that cannot be read stops the runner: it may not be skipped."""
         try:
-            if entry.events:
-                apply = self.committed.apply
-                for event in entry.events:
-                    apply(event)
-                for listener in self.on_commit:
-                    listener(entry.events)
-        finally:
-            self._reply(entry.replies)
+            decoded = [self._decode(record, "entry", entry.index) for record in entry.records]
+        except JournalCorrupt as error:
+            self._running = False
+            self._journal.on_entry = lambda entry: None
+            self._journal_failed(error)
+            return
+        events = tuple(event for event in decoded if event is not None)
+        self._apply_speculative(Outcome(events))
+        self._commit(entry.index, events)
+
+    def _commit(self, index: int, events: tuple[Any, ...]) -> None:
+        self.applied_index = index
+        apply = self.committed.apply
+        for event in events:
+            apply(event)
+        for listener in self.on_commit:
+            listener(events)
 
     def _reply(self, replies: tuple[tuple[int, Any], ...]) -> None:
         for ticket, value in replies:
@@ -247,32 +281,35 @@ class Runner(Generic[M]):
 
     async def _compact(self) -> None:
         try:
-            events = await self._snapshot()
-            if self._entries:
+            index, events = await self.snapshot()
+            if self._decisions:
                 return  # the next commit that leaves nothing in flight tries again
             encode = self.committed.encode
-            await self._journal.compact(encode(event) for event in events)
+            await self._journal.compact(map(encode, events), index)
         finally:
             self._compacting = False
 
-    async def _snapshot(self) -> list[Any]:
-        """The committed state as events, which are immutable: a consistent image, encoded at leisure. Taken
-        in pieces, or at once where a commit comes in between."""
+    async def snapshot(self) -> tuple[int, list[Any]]:
+        """The index of the newest applied entry, and the events that recreate the state at that index.
+
+        The events are collected in slices. If a commit comes in between, they are collected again at once.
+        """
         events: list[Any] = []
-        commits, left = self._commits, iter(self.committed.snapshot())
+        index, left = self.applied_index, iter(self.committed.snapshot())
         while some := list(itertools.islice(left, SNAPSHOT_SLICE)):
             events += some
             await asyncio.sleep(0)
-            if self._commits != commits:
-                return list(self.committed.snapshot())
-        return events
+            if self.applied_index != index:
+                return self.applied_index, list(self.committed.snapshot())
+        return index, events
 
     # -- failing ---------------------------------------------------------------------------------------------
 
     def _journal_failed(self, error: RivvenError) -> None:
         """Forget every decision that is not committed and everybody who waits for one."""
-        _log.error("journal failed, %d commands in flight are refused: %s", len(self._entries), error)
-        self._entries.clear()
+        _log.error("journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
+        self._decisions.clear()
+        self._refusal = None
         self._speculative = self._factory()
         for event in self.committed.snapshot():
             self._speculative.apply(event)
@@ -303,7 +340,7 @@ class Runner(Generic[M]):
             self._timer = None
 
 
-def _failure(durable: asyncio.Future[None]) -> RivvenError | None:
+def _failure(durable: asyncio.Future[int]) -> RivvenError | None:
     """Why an append failed, None if it did not."""
     if durable.cancelled():
         return MachineStopped("the broker is shutting down")

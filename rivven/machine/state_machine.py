@@ -1,7 +1,7 @@
 """What a machine is: commands in, events and replies out, no effects.
 
 Pure. A machine holds state and changes it only in `apply`; time, entropy and tickets are parameters. It must
-not await, log, read clocks or touch files (architecture section 3).
+not await, log, read clocks or touch files.
 
 Two kinds of events leave `decide`: *durable* ones are journaled and replayed at start; *volatile* ones
 change the deciding state only (heartbeats, deadlines, waiting members) and are lost on restart or journal

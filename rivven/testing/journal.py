@@ -1,17 +1,15 @@
-"""A journal in memory whose commits and failures a test decides. Keeps the promises of
-`machine.journal.Journal`.
-"""
+"""A journal in memory, whose commits and failures are decided by a test."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 
-from rivven.machine.journal import JournalFailed
+from rivven.machine.journal import Journal, JournalFailed
 from rivven.machine.state_machine import JournalRecord
 
 
-class MemoryJournal:
+class MemoryJournal(Journal):
     """Commits at once, or with `manual=True` when `commit()` is called.
 
     `records` holds what is durable and survives a "restart": give the same list to the next journal.
@@ -24,19 +22,29 @@ class MemoryJournal:
         manual: bool = False,
         compaction_bound: int | None = None,
     ) -> None:
+        super().__init__()
+        self._nodes = [self]
         self.records: list[JournalRecord] = [] if records is None else records
-        self.in_flight: list[tuple[list[JournalRecord], asyncio.Future[None]]] = []
+        self.in_flight: list[tuple[list[JournalRecord], asyncio.Future[int]]] = []
         self.compactions = 0
         self.closed = False
         self._manual = manual
         self._compaction_bound = compaction_bound
 
+    def for_another_node(self) -> MemoryJournal:
+        """The same journal as another node sees it: what either node commits is handed out to both."""
+        other = MemoryJournal(self.records, manual=self._manual, compaction_bound=self._compaction_bound)
+        other.committed_index = self.committed_index
+        other._nodes = self._nodes
+        self._nodes.append(other)
+        return other
+
     async def load(self) -> AsyncIterator[JournalRecord]:
         for record in list(self.records):
             yield record
 
-    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[None]:
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
+        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self.in_flight.append((list(records), future))
         if not self._manual:
             self.commit()
@@ -47,8 +55,11 @@ class MemoryJournal:
         done, self.in_flight = self.in_flight[:count], self.in_flight[len(self.in_flight[:count]) :]
         for records, future in done:
             self.records.extend(records)
-            if not future.done():
-                future.set_result(None)
+            self._hand_out(records, future)
+            for node in self._nodes:
+                if node is not self and not node.closed:
+                    node.fail()
+                    node._hand_out(records, None)
 
     def fail(self) -> None:
         """Lose every append in flight."""
@@ -61,7 +72,9 @@ class MemoryJournal:
     def compaction_due(self) -> bool:
         return self._compaction_bound is not None and len(self.records) > self._compaction_bound
 
-    async def compact(self, records: Iterable[JournalRecord]) -> None:
+    async def compact(self, records: Iterable[JournalRecord], index: int | None = None) -> None:
+        if index not in (None, self.committed_index):
+            return
         self.compactions += 1
         self.records[:] = list(records)
 

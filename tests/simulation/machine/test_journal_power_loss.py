@@ -107,7 +107,7 @@ async def _live(
             elif choice < 0.45 and compaction is None and not journal._round and not journal._pending:
                 durable = [*ledger.base, *(k for k, f in ledger.appended if _outcome(f) == "durable")]
                 snapshot = [JournalRecord(key, b"snapshot") for key in durable]
-                compaction = asyncio.ensure_future(journal.compact(iter(snapshot)))
+                compaction = asyncio.ensure_future(journal.compact(iter(snapshot), journal.committed_index))
             elif choice < 0.5:
                 files.faults.append(Fault("write", errno.ENOSPC, written=random_.randrange(3000)))
             else:

@@ -10,7 +10,7 @@ from rivven.clock import SystemClock
 from rivven.coordinator import journal as journal_module
 from rivven.coordinator.journal import PartitionJournal
 from rivven.errors import StorageFailed
-from rivven.machine.journal import JournalCorrupt
+from rivven.machine.journal import Entry, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, parse_header
 from rivven.records.record import Record
@@ -41,7 +41,10 @@ async def test_what_was_appended_is_loaded_in_order() -> None:
 async def test_appends_of_one_turn_share_a_batch() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
-    await asyncio.gather(journal.append([A]), journal.append([B, C]))
+    entries: list[Entry] = []
+    journal.on_entry = entries.append
+    assert await asyncio.gather(journal.append([A]), journal.append([B, C])) == [1, 2]
+    assert entries == [Entry(1, [A]), Entry(2, [B, C])]
     assert [parse_header(batch).record_count for batch in store.batches] == [3]
     assert await loaded(store) == [A, B, C]
 
@@ -168,5 +171,5 @@ async def test_closing_writes_what_nobody_waited_for() -> None:
     await journal.close()
     assert len(store.batches) == 1
     await future
-    await journal.compact([])  # the log's own compactor does it
+    await journal.compact([], 0)  # the log's own compactor does it
     assert not journal.compaction_due and await loaded(store) == [A]

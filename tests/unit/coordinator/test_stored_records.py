@@ -6,14 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven.coordinator.events import (
-    CommittedOffset,
-    GroupRemoved,
-    GroupStored,
-    OffsetRemoved,
-    OffsetStored,
-    StoredMember,
-)
+from rivven.coordinator.events import CommittedOffset, GroupRemoved, OffsetRemoved, OffsetStored
+from rivven.coordinator.group import GroupStored, StoredMember
 from rivven.coordinator.stored_records import decode, encode
 from rivven.machine.state_machine import JournalRecord
 

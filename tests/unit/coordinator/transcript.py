@@ -26,7 +26,8 @@ from rivven.coordinator.commands import (
     SyncGroup,
     SyncReply,
 )
-from rivven.coordinator.events import GroupRemoved, GroupStored, OffsetRemoved, OffsetStored
+from rivven.coordinator.events import GroupRemoved, OffsetRemoved, OffsetStored
+from rivven.coordinator.group import GroupStored
 from rivven.coordinator.groups import GroupMachine
 from rivven.coordinator.settings import GroupSettings
 from rivven.errors import ErrorCode

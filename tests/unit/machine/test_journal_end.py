@@ -68,7 +68,9 @@ async def test_power_lost_anywhere_refuses_no_journal_that_is_whole(closed: Disk
     closed.files.cut_power_at = closed.files.operations + step
     with contextlib.suppress(PowerCut):
         await closed.open()
-        rewriting = asyncio.ensure_future(closed.journal.compact(iter(records("a"))))
+        rewriting = asyncio.ensure_future(
+            closed.journal.compact(iter(records("a")), closed.journal.committed_index)
+        )
         try:
             while not rewriting.done():
                 await asyncio.sleep(0)

@@ -12,7 +12,7 @@ import pytest
 
 from rivven.log.committer import Committer
 from rivven.machine import journal_frames, journal_sealing, local_journal
-from rivven.machine.journal import JournalCorrupt, JournalFailed
+from rivven.machine.journal import Entry, JournalCorrupt, JournalFailed
 from rivven.machine.journal_frames import FILE_HEADER
 from rivven.machine.journal_sealing import SEALED_HEADER_BYTES, JournalKey
 from rivven.machine.local_journal import LocalJournal
@@ -233,7 +233,9 @@ async def test_rewriting_replaces_the_file_and_keeps_appends_made_meanwhile(
         await disk.commit(f"old {number}")
     assert disk.journal.compaction_due
     size = len(disk.files.content(PATH))
-    compaction = asyncio.ensure_future(disk.journal.compact(iter(records("s1", "s2", "s3"))))
+    compaction = asyncio.ensure_future(
+        disk.journal.compact(iter(records("s1", "s2", "s3")), disk.journal.committed_index)
+    )
     await asyncio.sleep(0)
     await disk.commit("meanwhile")  # into the old file
     for _ in range(10):
@@ -251,7 +253,9 @@ async def test_rewriting_replaces_the_file_and_keeps_appends_made_meanwhile(
 
 async def test_a_full_disk_leaves_the_old_file_when_rewriting(disk: Disk) -> None:
     await disk.commit("a")
-    compaction = asyncio.ensure_future(disk.journal.compact(iter(records("snapshot"))))
+    compaction = asyncio.ensure_future(
+        disk.journal.compact(iter(records("snapshot")), disk.journal.committed_index)
+    )
     disk.files.faults.append(Fault("write", errno.ENOSPC, path=".new"))
     for _ in range(5):
         await asyncio.sleep(0)
@@ -428,7 +432,9 @@ async def test_a_worn_key_asks_for_a_rewrite_and_a_spent_one_refuses_until_then(
     with pytest.raises(JournalFailed, match="sealed as often"):
         sealed.journal.append(records("refused"))
     before = sealed.files.content(PATH)[:SEALED_HEADER_BYTES]
-    compaction = asyncio.ensure_future(sealed.journal.compact(iter(records("s"))))
+    compaction = asyncio.ensure_future(
+        sealed.journal.compact(iter(records("s")), sealed.journal.committed_index)
+    )
     for _ in range(5):
         await asyncio.sleep(0)
         sealed.threads.run_until_idle()
@@ -481,3 +487,15 @@ async def test_a_journal_sealed_by_the_first_version_is_read(algorithm: str) -> 
     assert await disk.open() == expected
     await disk.commit("goes on")
     assert await disk.reopen() == [*expected, *records("goes on")]
+
+
+async def test_entries_are_handed_out_once_durable_and_an_older_snapshot_loses_none(disk: Disk) -> None:
+    entries: list[Entry] = []
+    disk.journal.on_entry = entries.append
+    first = disk.journal.append(records("a", "b"))
+    assert entries == []
+    await disk.commit("c")
+    assert await first == 1
+    assert entries == [Entry(1, records("a", "b")), Entry(2, records("c"))]
+    await disk.journal.compact(records("snapshot"), 1)
+    assert await disk.reopen() == records("a", "b", "c")

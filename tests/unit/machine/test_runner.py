@@ -328,3 +328,83 @@ async def test_tickets_are_bounded(tasks: Tasks, monkeypatch: pytest.MonkeyPatch
     await runner.close()
     for future in waiting:
         assert isinstance(future.exception(), MachineStopped)
+
+
+async def test_a_refused_append_does_not_lose_the_appends_before_it(
+    tasks: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_records: object) -> None:
+        raise JournalFailed("too large")
+
+    journal = MemoryJournal(manual=True)
+    runner = await started(journal, tasks)
+    before = runner.submit(("set", "a"))
+    with monkeypatch.context() as patch:
+        patch.setattr(journal, "append", refuse)
+        refused = runner.submit(("set", "b"))
+    after = runner.submit(("set", "c"))
+    journal.commit()
+    assert await before == 1
+    for reply in (refused, after):
+        with pytest.raises(JournalFailed):
+            await reply
+    restarted = await started(MemoryJournal(journal.records), tasks)
+    assert runner.committed.values == restarted.committed.values == ["a"]
+
+
+async def test_two_runners_over_one_journal_apply_each_others_entries(tasks: Tasks) -> None:
+    journal = MemoryJournal()
+    first, second = await started(journal, tasks), await started(journal.for_another_node(), tasks)
+    seen: list[tuple[int, Any]] = []
+    second.on_commit.append(lambda events: seen.append((second.applied_index, *events)))
+    replies = [first.submit(("set", "a")), second.submit(("set", "b")), first.submit(("set", "c"))]
+    assert await asyncio.gather(*replies) == [1, 2, 3]
+    await first.submit(("set", "d"))
+    await turn()
+    assert first.committed.values == second.committed.values == list("abcd")
+    assert seen == [(index, ("set", text)) for index, text in enumerate("abcd", 1)]
+
+
+async def test_a_decision_that_another_node_overtakes_never_happens(tasks: Tasks) -> None:
+    journal = MemoryJournal(manual=True)
+    other = journal.for_another_node()
+    first, second = await started(journal, tasks), await started(other, tasks)
+    lost, won = first.submit(("set", "lost")), second.submit(("set", "won"))
+    other.commit()
+    journal.commit()
+    assert await won == 1
+    with pytest.raises(JournalFailed):
+        await lost
+    assert await first.submit(("peek",)) == (["won"], [])
+    assert first.committed.values == second.committed.values == ["won"]
+
+
+async def test_a_node_that_joins_continues_from_the_index_of_the_snapshot(
+    tasks: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner_module, "LOAD_SLICE", 1)
+    journal = MemoryJournal(compaction_bound=2)
+    first = await started(journal, tasks)
+    for at in (5_000_000, 6_000_000, 7_000_000):
+        await first.submit(("alarm", at))
+    await turn()
+    assert len(journal.records) == 1
+    joining = asyncio.ensure_future(started(journal.for_another_node(), tasks))
+    await asyncio.sleep(0)
+    await first.submit(("set", "while loading"))
+    second = await joining
+    expected = (4, [("set", "while loading"), ("alarm", 7_000_000)])
+    assert await first.snapshot() == await second.snapshot() == expected
+
+
+async def test_an_unreadable_entry_of_another_node_stops_the_runner(tasks: Tasks) -> None:
+    journal = MemoryJournal()
+    runner = await started(journal.for_another_node(), tasks)
+    waiting = runner.submit(("wait",))
+    await journal.append([JournalRecord(b"set", b"'a'"), JournalRecord(b"alarm", b"never")])
+    await journal.append([JournalRecord(b"set", b"'b'")])
+    with pytest.raises(MachineStopped):
+        await runner.submit(("peek",))
+    with pytest.raises(JournalCorrupt, match="entry 1"):
+        await waiting
+    assert await runner.snapshot() == (0, [])

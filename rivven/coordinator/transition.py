@@ -1,7 +1,7 @@
-"""One decision about one group in the making: a private copy of the group, and the answers and events so far.
+"""A transition of one group: a private copy of the group, with the events and replies decided so far.
 
-Pure. The steps here are the smallest that keep group, answers and events consistent with each other; when
-to take them is decided in `joining`, `membership` and `rebalance`.
+Each method is a small step that keeps these three consistent. The modules `joining`, `membership` and
+`rebalance` decide which steps to take.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ FIRST_JOIN_TIMEOUT_MS = 300_000
 given up after five minutes however long the rebalance takes (Kafka's value)."""
 
 
-class Turn:
+class Transition:
     """Begin with a group nobody else changes meanwhile; end with `events`, `volatile` and `replies`."""
 
     __slots__ = ("events", "group", "now_ms", "replies", "settings")
@@ -34,7 +34,7 @@ class Turn:
 
     @property
     def volatile(self) -> tuple[VolatileEvent, ...]:
-        """What makes the machine's group equal to this turn's."""
+        """What makes the machine's group equal to this transition's."""
         group = self.group
         return (GroupRested(group.group_id),) if group.idle else (GroupMoved(group),)
 
