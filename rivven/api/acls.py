@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.acl_changes import check_filter, doubt_about, matching, named
+from rivven.metadata.acls import check_filter, doubt_about, matching, named
 from rivven.metadata.commands import CreateAcls, RemoveAcls
 from rivven.metadata.image import MetadataImage
 from rivven.metadata.service import MetadataService

@@ -22,9 +22,9 @@ from rivven.metadata.config_entries import (
     cluster_entries,
     topic_entries,
 )
-from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
 from rivven.metadata.topic_names import name_problem
+from rivven.metadata.topics import Topic
 from rivven.protocol import messages as m
 from rivven.replication.replicas import Replicas
 from rivven.turns import this_turn

@@ -11,8 +11,8 @@ from rivven.api.listing import visible_names
 from rivven.api.metadata import Topics
 from rivven.api.rules import Filter
 from rivven.errors import ErrorCode, InvalidRequest
-from rivven.metadata.image import Topic
 from rivven.metadata.topic_names import name_problem
+from rivven.metadata.topics import Topic
 from rivven.protocol import messages as m
 from rivven.replication.replicas import Replicas
 from rivven.turns import this_turn

@@ -17,8 +17,8 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOr
 from rivven.log.retention import delete_records_before
 from rivven.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.metadata.config_entries import ConfigEntry
-from rivven.metadata.image import Topic, TopicsView
 from rivven.metadata.service import NULL_UUID, MetadataService
+from rivven.metadata.topics import Topic, TopicsView
 from rivven.protocol import messages as m
 from rivven.replication.replicas import Replicas
 from rivven.turns import Turn, this_turn

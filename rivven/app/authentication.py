@@ -8,9 +8,14 @@ from typing import TYPE_CHECKING, Any
 from rivven.app.failures import ExitCode, StartFailed
 from rivven.clock import Clock
 from rivven.config.models import Config
-from rivven.metadata.records import ScramDeleted, ScramUpserted
 from rivven.metadata.service import MetadataService
-from rivven.metadata.users import DynamicUsers, UserForgotten, UserSettingsChanged
+from rivven.metadata.users import (
+    DynamicUsers,
+    ScramDeleted,
+    ScramUpserted,
+    UserForgotten,
+    UserSettingsChanged,
+)
 from rivven.security.authn.authenticator import AuthenticatorSource
 from rivven.security.authn.credentials import Decoys, Shape
 from rivven.security.authn.external_names import ExternalNames, OwnNames

@@ -7,9 +7,9 @@ from typing import Any
 from rivven.clock import Clock
 from rivven.coordinator.service import GroupCoordinator
 from rivven.coordinator.settings import group_settings
-from rivven.metadata.records import TopicCreated, TopicDeleted
 from rivven.metadata.service import MetadataService
 from rivven.metadata.topic_names import GROUP_TOPIC
+from rivven.metadata.topics import TopicCreated, TopicDeleted
 from rivven.replication.replicas import Replicas
 from rivven.tasks import Tasks
 

@@ -20,9 +20,9 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import StorageFailed
 from rivven.log.reencryption import Reencryptor
-from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
 from rivven.metadata.topic_names import GROUP_TOPIC
+from rivven.metadata.topics import Topic
 from rivven.security.keys.erasure import Erasure, FormerlyPlain
 from rivven.security.keys.erasure_files import ErasureFiles
 from rivven.security.keys.erasure_signing import ErasureSigning

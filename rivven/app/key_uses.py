@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 
 from rivven.app.topic_erasure import TopicErasure
 from rivven.errors import RivvenError
-from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import Topic
 from rivven.security.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.security.keys.keks import Keks
 from rivven.security.keys.key_store import StoredTopic

@@ -38,12 +38,12 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Topics and records": (
         L(
             "partitions of a topic",
-            "metadata.topic_changes:PARTITIONS_PER_TOPIC_MAX",
+            "metadata.topics:PARTITIONS_PER_TOPIC_MAX",
             "`INVALID_PARTITIONS` (37)",
         ),
         L(
             "partitions of the broker",
-            "metadata.topic_changes:PARTITIONS_TOTAL_MAX",
+            "metadata.topics:PARTITIONS_TOTAL_MAX",
             "`POLICY_VIOLATION` (44)",
         ),
         L(
@@ -100,10 +100,10 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
     ),
     "Users, rules and quotas": (
-        L("users with a credential", "metadata.credential_changes:USERS_MAX", POLICY),
+        L("users with a credential", "metadata.users:USERS_MAX", POLICY),
         L(
             "name of a user",
-            "metadata.credential_changes:USER_CHARACTERS_MAX",
+            "metadata.users:USER_CHARACTERS_MAX",
             "`UNACCEPTABLE_CREDENTIAL` (93)",
             "characters",
         ),
@@ -116,17 +116,17 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("password", "security.authn.passwords:PASSWORD_LENGTH_MAX", "422; exit code 2", "characters"),
         L(
             "salt of a credential",
-            "metadata.credential_changes:SALT_BYTES_MAX",
+            "metadata.users:SALT_BYTES_MAX",
             "`UNACCEPTABLE_CREDENTIAL` (93)",
             "bytes",
         ),
         L("hash rounds of a credential", "protocol.scram:ITERATIONS_MAX", "`UNACCEPTABLE_CREDENTIAL` (93)"),
         L("groups of a user", "metadata.users:GROUPS_PER_USER_MAX", "422"),
         L("name of a user's group", "metadata.users:GROUP_CHARACTERS_MAX", "422", "characters"),
-        L("access rules", "metadata.acl_changes:RULES_MAX", "`POLICY_VIOLATION` (44)"),
+        L("access rules", "metadata.acls:RULES_MAX", "`POLICY_VIOLATION` (44)"),
         L(
             "resource or principal of a rule",
-            "metadata.acl_changes:NAME_CHARACTERS_MAX",
+            "metadata.acls:NAME_CHARACTERS_MAX",
             "`INVALID_REQUEST` (42)",
             "characters",
         ),

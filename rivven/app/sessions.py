@@ -13,8 +13,16 @@ from itertools import islice
 from typing import Any
 
 from rivven.clock import Clock
-from rivven.metadata import records as r
+from rivven.metadata.acls import AclsAdded, AclsRemoved
+from rivven.metadata.identifiers import ClusterInitialised, ProducerIdsReserved
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import (
+    BrokerConfigsChanged,
+    PartitionsAdded,
+    TopicConfigsChanged,
+    TopicCreated,
+    TopicDeleted,
+)
 from rivven.security.sessions import LiveSession, Sessions
 
 _log = logging.getLogger("rivven.sessions")
@@ -27,15 +35,15 @@ SESSIONS_PER_TURN = 500
 """Sessions asked about in one turn of the loop, some 3 ms; requests are served between the turns."""
 
 _NOT_ABOUT_IDENTITY = (
-    r.ClusterInitialised,
-    r.TopicCreated,
-    r.TopicDeleted,
-    r.PartitionsAdded,
-    r.TopicConfigsChanged,
-    r.BrokerConfigsChanged,
-    r.AclsAdded,
-    r.AclsRemoved,
-    r.ProducerIdsReserved,
+    ClusterInitialised,
+    TopicCreated,
+    TopicDeleted,
+    PartitionsAdded,
+    TopicConfigsChanged,
+    BrokerConfigsChanged,
+    AclsAdded,
+    AclsRemoved,
+    ProducerIdsReserved,
 )
 
 

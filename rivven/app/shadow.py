@@ -24,7 +24,7 @@ from rivven.audit.events import (
 from rivven.clock import Clock
 from rivven.config.authorization import AuthorizationConfig
 from rivven.errors import InvalidRequest
-from rivven.metadata.acl_changes import check_binding
+from rivven.metadata.acls import check_binding
 from rivven.security.authz.acl import AclSource
 from rivven.security.authz.acl_file import FILE_BYTES_MAX, AclFileProblem, parse_rules
 from rivven.security.authz.authorizer import Decision

@@ -16,8 +16,8 @@ from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.log.retention import delete_records_before
 from rivven.log.store import SegmentInfo
 from rivven.metadata.commands import DeleteTopic
-from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import Topic
 from rivven.replication.partition import Partition
 from rivven.replication.replicas import Replicas
 from rivven.security.keys.erasure import ErasedPartition, ErasedSegment, partition_of

@@ -17,8 +17,8 @@ from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import RivvenError, StorageFailed
-from rivven.metadata.image import Topic
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import Topic
 from rivven.security.keys.erasure import (
     ErasedPartition,
     Erasure,

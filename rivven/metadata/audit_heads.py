@@ -9,13 +9,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from rivven.errors import InvalidRequest
-from rivven.metadata.family import EventCodec
-
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
+from rivven.metadata.family import EventCodec, Image
 
 _HASH = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
@@ -54,9 +51,7 @@ class AuditHeads:
         self.version = 0
         self.head: AuditHeadKept | None = None
 
-    def decide(
-        self, command: KeepAuditHead, image: MetadataImage, now_ms: int
-    ) -> tuple[tuple[Any, ...], None]:
+    def decide(self, command: KeepAuditHead, image: Image, now_ms: int) -> tuple[tuple[Any, ...], None]:
         """See `family.Family`."""
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
             raise InvalidRequest("a head is a number and a SHA-256 in hex")

@@ -20,6 +20,7 @@ class BrokerValues:
 
     def __init__(self, node_id: int, static: Mapping[str, SettingValue]) -> None:
         self.node_scope = str(node_id)
+        self.node_id = node_id
         self.static = static
         self._seen: tuple[Mapping[str, str] | None, Mapping[str, str] | None] | None = None
         self._values: Mapping[str, SettingValue] = static

@@ -6,18 +6,14 @@ Pure. The tables in `config` know names, types and bounds; this module knows wha
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from rivven.config.broker_settings import BROKER_SETTINGS, topic_defaults
 from rivven.config.settings import Kind, Setting, SettingError, SettingValue
-from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
-from rivven.metadata import records as r
-from rivven.metadata.broker_values import CLUSTER_SCOPE
+from rivven.errors import InvalidConfig, InvalidRequest
+from rivven.metadata.broker_values import CLUSTER_SCOPE, BrokerValues
 from rivven.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs, ConfigChange, ConfigOperation
-from rivven.metadata.image import MetadataImage
 from rivven.metadata.topic_settings import KNOWN, canonical, running_config
-
-Events = tuple[r.MetadataEvent, ...]
 
 FIXED_OF_INTERNAL = frozenset({"cleanup.policy"})
 """Settings of the broker's own topics that nobody may change: without compaction groups would be lost."""
@@ -37,31 +33,29 @@ def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> d
     return own
 
 
-def alter_topic_configs(
-    image: MetadataImage, command: AlterTopicConfigs, defaults: Mapping[str, str]
-) -> Events:
-    """See `AlterTopicConfigs`."""
-    topic = image.topics.get(command.name)
-    if topic is None:
-        raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    configs = _changed(KNOWN, "topic", topic.configs, command.changes, command.replace, defaults)
-    if topic.internal:
+def altered_topic_configs(
+    current: Mapping[str, str], command: AlterTopicConfigs, defaults: Mapping[str, str], *, internal: bool
+) -> dict[str, str]:
+    """A topic's own settings after the command."""
+    configs = _changed(KNOWN, "topic", current, command.changes, command.replace, defaults)
+    if internal:
         for name in FIXED_OF_INTERNAL:
-            if configs.get(name) != topic.configs.get(name):
+            if configs.get(name) != current.get(name):
                 raise InvalidConfig(f"{name} of the broker's own topics is fixed")
-    checked_topic_configs(configs, defaults)
-    if command.validate_only or configs == topic.configs:
-        return ()
-    return (r.TopicConfigsChanged(topic.topic_id, configs),)
+    return checked_topic_configs(configs, defaults)
 
 
-def alter_broker_configs(
-    image: MetadataImage, command: AlterBrokerConfigs, node_id: int, static: Mapping[str, SettingValue]
-) -> Events:
-    """See `AlterBrokerConfigs`. `static` are the values of the configuration file."""
+def altered_broker_configs(
+    dynamic: Mapping[str, Mapping[str, str]],
+    command: AlterBrokerConfigs,
+    broker: BrokerValues,
+    topic_configs: Iterable[Mapping[str, str]],
+) -> dict[str, str]:
+    """The settings of the command's scope after it. They may not contradict any of `topic_configs`."""
+    node_id, static = broker.node_id, broker.static
     if command.scope not in (CLUSTER_SCOPE, str(node_id)):
         raise InvalidRequest("there is no such broker")
-    current = image.broker_configs.get(command.scope, {})
+    current = dynamic.get(command.scope, {})
     for change in command.changes:
         if change.operation == ConfigOperation.DELETE and change.name not in current:
             continue
@@ -69,14 +63,12 @@ def alter_broker_configs(
             raise InvalidConfig(f"{change.name} cannot be changed while the broker runs")
     defaults = {name: text for name, value in static.items() if (text := _text(name, value)) is not None}
     configs = _changed(BROKER_SETTINGS, "broker", current, command.changes, command.replace, defaults)
-    _check_topics_still_work(image, {**image.broker_configs, command.scope: configs}, node_id, static)
-    if command.validate_only or configs == current:
-        return ()
-    return (r.BrokerConfigsChanged(command.scope, configs),)
+    _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)
+    return configs
 
 
 def _check_topics_still_work(
-    image: MetadataImage,
+    topic_configs: Iterable[Mapping[str, str]],
     dynamic: Mapping[str, Mapping[str, str]],
     node_id: int,
     static: Mapping[str, SettingValue],
@@ -88,10 +80,10 @@ def _check_topics_still_work(
             values[name] = BROKER_SETTINGS[name].parse(text)
     defaults = topic_defaults(values)
     checked_topic_configs({}, defaults)
-    for topic in image.topics.values():
-        if topic.configs:
+    for configs in topic_configs:
+        if configs:
             try:
-                running_config(topic.configs, defaults)
+                running_config(configs, defaults)
             except SettingError as error:
                 raise InvalidConfig(f"a topic's own settings contradict it: {error.reason}") from None
 

@@ -1,19 +1,20 @@
-"""One kind of thing in the metadata - tokens, roles, quotas - with its events, decisions and share of
-the image.
+"""A family is one kind of metadata, such as topics or tokens, with its state, commands and events.
 
-Pure. A family is a class with the members of `Family`; `families.FAMILIES` lists them, and the image, the
-journal codec and the machine do the rest. A family must not know another family's insides: what it needs of
-the rest it reads from the image it is given.
+To add a kind, write a class with the members of `Family` and list it in `image.FAMILIES`. A family reads
+other families only through their public members, which it finds with `Image.of`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
+from rivven.metadata.broker_values import BrokerValues
+from rivven.metadata.topic_names import TopicNameRule
+
+Decided = tuple[tuple[Any, ...], Any]
+"""The events that a command leads to, and its reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,7 @@ class Family(Protocol):
     commands: ClassVar[tuple[type, ...]]
     version: int
 
-    def decide(self, command: Any, image: MetadataImage, now_ms: int) -> tuple[tuple[Any, ...], Any]:
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         """The events of a command and its reply. Raises RivvenError when it is refused. Changes nothing."""
         ...
 
@@ -49,3 +50,38 @@ class Family(Protocol):
     def events(self) -> Iterator[Any]:
         """Events that make an empty family equal to this one."""
         ...
+
+
+F = TypeVar("F", bound=Family)
+
+
+class Image:
+    """All that a decision may read: the state of every family, and the configuration of this node."""
+
+    def __init__(
+        self, families: Iterable[type[Family]], broker: BrokerValues, topic_names: TopicNameRule
+    ) -> None:
+        self.broker = broker
+        self.topic_names = topic_names
+        self.version = 0
+        """Rises with every event. Versions count the changes in this process and are not stored."""
+        self._families: dict[type[Family], Family] = {kind: kind() for kind in families}
+        self._family_of_event = {
+            codec.event: family for family in self._families.values() for codec in family.codecs
+        }
+
+    def of(self, family: type[F]) -> F:
+        """The image's part that belongs to a family."""
+        part = self._families[family]
+        assert isinstance(part, family)
+        return part
+
+    def apply(self, event: Any) -> None:
+        """Apply one durable event. Nothing else changes the image."""
+        self.version += 1
+        self._family_of_event[type(event)].apply(event, self.version)
+
+    def events(self) -> Iterator[Any]:
+        """Events that make an empty image equal to this one, versions aside."""
+        for family in self._families.values():
+            yield from family.events()

@@ -10,14 +10,11 @@ import ipaddress
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from rivven.errors import InvalidRequest, RivvenError
-from rivven.metadata.family import EventCodec
+from rivven.metadata.family import EventCodec, Image
 from rivven.types import QuotaEntity
-
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
 
 ENTITIES_MAX = 10_000
 """Entities with quotas; each is a line of every description."""
@@ -93,7 +90,7 @@ class QuotaFamily:
         return self._values
 
     def decide(
-        self, command: Any, image: MetadataImage, now_ms: int
+        self, command: Any, image: Image, now_ms: int
     ) -> tuple[tuple[Any, ...], list[RivvenError | None]]:
         """See `AlterQuotas`."""
         wanted = dict(self._values)

@@ -11,15 +11,12 @@ import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
-from rivven.metadata.family import EventCodec
+from rivven.metadata.family import EventCodec, Image
 from rivven.metadata.tokens import Tokens
-
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
 
 REVOCATIONS_MAX = 100_000
 """All live in memory, about 0.5 KB each. Whoever needs more has credentials that live too long."""
@@ -200,7 +197,7 @@ class Revocations:
         # A token that does not say when it was issued may be older than the time named.
         return found if issued is None or issued < found.issued_before_ms else None
 
-    def decide(self, command: Any, image: MetadataImage, now_ms: int) -> tuple[tuple[Any, ...], Any]:
+    def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
         """See `Family.decide`."""
         if isinstance(command, TakeBack):
             entry = self._by_id.get(command.id)

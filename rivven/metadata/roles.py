@@ -9,14 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from rivven.actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of, parse_member
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.metadata.family import EventCodec
-
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
+from rivven.metadata.family import EventCodec, Image
 
 ROLES_MAX = 10_000
 """Roles live in memory and are indexed anew when one of them changes."""
@@ -159,7 +156,7 @@ class Roles:
         """Who has the role, in the order of granting."""
         return tuple(self._members.get(role, ()))
 
-    def decide(self, command: Any, image: MetadataImage, now_ms: int) -> tuple[tuple[Any, ...], Any]:
+    def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
         """See the commands."""
         match command:
             case PutRole(role, replace):

@@ -26,9 +26,10 @@ from rivven.metadata.commands import (
     ReserveProducerIds,
 )
 from rivven.metadata.controller import MetadataMachine
-from rivven.metadata.image import MetadataImage, Topic
+from rivven.metadata.image import MetadataImage
 from rivven.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.metadata.topic_settings import running_config
+from rivven.metadata.topics import Topic
 from rivven.tasks import Tasks
 
 PRODUCER_IDS_PER_BLOCK = 1_000
@@ -62,7 +63,7 @@ class MetadataService:
         self._broker = BrokerValues(node_id, broker)
         # The machine's own view of settings follows its speculative image, so it is another object.
         self._runner: Runner[MetadataMachine] = Runner(
-            lambda: MetadataMachine(BrokerValues(node_id, broker), node_id, topic_names),
+            lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names),
             journal,
             clock,
             tasks,

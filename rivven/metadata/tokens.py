@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
-from rivven.metadata.family import EventCodec
+from rivven.metadata.family import EventCodec, Image
 from rivven.metadata.token_records import (
     TOKEN_CODECS,
     Token,
@@ -24,9 +24,6 @@ from rivven.metadata.token_records import (
     TokensUsed,
 )
 from rivven.types import Principal
-
-if TYPE_CHECKING:
-    from rivven.metadata.image import MetadataImage
 
 TOKENS_MAX = 20_000
 """All tokens live in memory, about 2 KB each; ended ones count until they are forgotten."""
@@ -180,7 +177,7 @@ class Tokens:
 
     # -- deciding --------------------------------------------------------------------------------------------
 
-    def decide(self, command: Any, image: MetadataImage, now_ms: int) -> tuple[Events, Any]:
+    def decide(self, command: Any, image: Image, now_ms: int) -> tuple[Events, Any]:
         """See `Family.decide`."""
         match command:
             case IssueToken():

@@ -16,9 +16,8 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import FieldProblem, Problem, not_found
 from rivven.http.admin.routes import Call, Input, Permission, Route
 from rivven.metadata.commands import AlterScram, ScramDeletion, StoreScram
-from rivven.metadata.credential_changes import check_room
 from rivven.metadata.service import MetadataService
-from rivven.metadata.users import AlterUser, UserSettingsFamily, check_group
+from rivven.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.protocol.scram import ScramVerifier
 from rivven.security.authn.authenticator import Entropy
 from rivven.security.authn.passwords import (

@@ -26,8 +26,9 @@ from rivven.machine.local_journal import LocalJournal
 from rivven.machine.state_machine import JournalRecord
 from rivven.metadata import commands as c
 from rivven.metadata.image import MetadataImage
-from rivven.metadata.records import TopicCreated, decode
+from rivven.metadata.records import decode
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import TopicCreated
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.tasks import Tasks
 from rivven.testing.files import CrashFiles, Fault, PowerCut

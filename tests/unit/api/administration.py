@@ -19,8 +19,9 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import OffsetOutOfRange, RivvenError, StorageFailed
 from rivven.log.producers import ProducerEntry, SentBatch
 from rivven.metadata.commands import CreateAcls, CreateTopic
-from rivven.metadata.image import MetadataImage, Topic
+from rivven.metadata.image import MetadataImage
 from rivven.metadata.service import MetadataService
+from rivven.metadata.topics import Topic
 from rivven.metadata.users import DynamicUsers
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (

@@ -40,7 +40,7 @@ REFUSES_NOBODY = {
     "metadata.*:*_ONCE_MAX": "how much one command clears away",
     "metadata.revocations:FORGOTTEN_PER_COMMAND_MAX": "the same",
     "metadata.tokens:USES_MAX": "how many uses one command notes",
-    "metadata.controller:PRODUCER_ID*": "ids the broker reserves for itself",
+    "metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "coordinator.groups:INT64_MAX": "a number of the protocol",
     "coordinator.journal:BATCH_BYTES_MAX": "how offsets are written",
     "config.settings:*": "numbers of the protocol",

@@ -11,7 +11,9 @@ from uuid import UUID
 import pytest
 
 from rivven.app.sessions import RECHECK_INTERVAL_S, SESSIONS_PER_TURN, SessionsFollowMetadata
-from rivven.metadata.records import AclsAdded, ScramDeleted, TopicCreated
+from rivven.metadata.acls import AclsAdded
+from rivven.metadata.topics import TopicCreated
+from rivven.metadata.users import ScramDeleted
 from rivven.protocol.scram import ScramMechanism
 
 DELETED = ScramDeleted("alice", ScramMechanism.SCRAM_SHA_256)

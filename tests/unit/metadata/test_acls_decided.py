@@ -8,8 +8,8 @@ import pytest
 
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata import acl_changes
-from rivven.metadata.acl_changes import doubt_about, matches, matching, named
+from rivven.metadata import acls
+from rivven.metadata.acls import doubt_about, matches, matching, named
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.commands import CreateAcls, DeleteAcls
 from rivven.metadata.controller import MetadataMachine
@@ -25,7 +25,7 @@ OTHER = replace(RULE, resource_name="ordinary")
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    return MetadataMachine(BrokerValues(1, broker_defaults()))
 
 
 def do(machine: MetadataMachine, command: object) -> tuple[list[object], int]:
@@ -104,7 +104,7 @@ def test_rules_that_can(machine: MetadataMachine, change: dict[str, object]) -> 
 
 
 def test_rules_are_bounded(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(acl_changes, "RULES_MAX", 2)
+    monkeypatch.setattr(acls, "RULES_MAX", 2)
     replies, _ = do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     assert replies[:2] == [None, None]
     assert isinstance(replies[2], RivvenError)

@@ -26,7 +26,7 @@ def do(machine: MetadataMachine, command: object) -> int:
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    machine = MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    machine = MetadataMachine(BrokerValues(1, broker_defaults()))
     do(machine, CreateTopic("orders", UUID(int=5), configs=(("retention.ms", "1000"),)))
     do(
         machine,

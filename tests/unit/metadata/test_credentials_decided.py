@@ -6,7 +6,7 @@ import pytest
 
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata import credential_changes
+from rivven.metadata import users
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.metadata.controller import MetadataMachine
@@ -18,7 +18,7 @@ SHA_256, SHA_512 = ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    return MetadataMachine(BrokerValues(1, broker_defaults()))
 
 
 def do(machine: MetadataMachine, command: AlterScram) -> dict[str, int | None]:
@@ -97,7 +97,7 @@ def test_a_user_changes_wholly_or_not_at_all_and_others_are_not_touched_by_it(
 def test_users_are_bounded_but_existing_ones_may_change(
     machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(credential_changes, "USERS_MAX", 2)
+    monkeypatch.setattr(users, "USERS_MAX", 2)
     command = AlterScram(upsertions=tuple(upsertion(user) for user in ("a", "b", "c")))
     assert do(machine, command) == {"a": None, "b": None, "c": ErrorCode.POLICY_VIOLATION}
     assert do(machine, AlterScram(upsertions=(upsertion("a", 2),))) == {"a": None}

@@ -51,11 +51,11 @@ class Paints:
 
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> MetadataMachine:
-    monkeypatch.setattr(image, "FAMILIES", (Paints,))
+    monkeypatch.setattr(image, "FAMILIES", (*image.FAMILIES, Paints))
     monkeypatch.setattr(controller, "_FAMILY_OF_COMMAND", {Paint: Paints})
     monkeypatch.setattr(records, "_FAMILY_CODECS", {Painted: Paints.codecs[0]})
     monkeypatch.setitem(records._DECODERS, "painted", Paints.codecs[0].build)
-    return MetadataMachine(BrokerValues(1, {}), 1)
+    return MetadataMachine(BrokerValues(1, {}))
 
 
 def test_a_command_of_a_family_is_decided_journaled_and_read_back(machine: MetadataMachine) -> None:

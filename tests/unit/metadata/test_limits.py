@@ -13,7 +13,7 @@ from uuid import UUID
 import pytest
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata import acl_changes, credential_changes, quotas, revocations, roles, tokens, topic_changes
+from rivven.metadata import acls, quotas, revocations, roles, tokens, topics, users
 from rivven.metadata import commands as c
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.controller import MetadataMachine
@@ -49,9 +49,9 @@ def token(number: int) -> tokens.IssueToken:
 
 
 FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
-    (acl_changes.RULES_MAX, rule, ErrorCode.POLICY_VIOLATION),
+    (acls.RULES_MAX, rule, ErrorCode.POLICY_VIOLATION),
     (
-        credential_changes.USERS_MAX,
+        users.USERS_MAX,
         lambda number: c.StoreScram(f"u{number}", (VERIFIER,)),
         ErrorCode.POLICY_VIOLATION,
     ),
@@ -70,7 +70,7 @@ FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
     (tokens.TOKENS_MAX, token, ErrorCode.POLICY_VIOLATION),
     (tokens.TOKENS_PER_OWNER_MAX, lambda number: issue(f"t{number}"), ErrorCode.POLICY_VIOLATION),
     (
-        topic_changes.PARTITIONS_TOTAL_MAX,
+        topics.PARTITIONS_TOTAL_MAX,
         lambda number: c.CreateTopic(f"t{number}", UUID(int=number + 1), 1),
         ErrorCode.POLICY_VIOLATION,
     ),
@@ -80,7 +80,7 @@ IDS = ["rules", "users", "quotas", "revocations", "roles", "members", "tokens", 
 
 @pytest.mark.parametrize(("most", "command", "code"), FILLED, ids=IDS)
 def test_one_more_is_refused(most: int, command: Callable[[int], Any], code: ErrorCode) -> None:
-    machine = MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    machine = MetadataMachine(BrokerValues(1, broker_defaults()))
 
     def send(number: int) -> Any:
         outcome = machine.decide(command(number), 1, NOW)

@@ -14,7 +14,7 @@ ANY_CLIENT: QuotaEntity = (("client-id", None), ("user", "alice"))
 
 class Stored:
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}), 1)
+        self.machine = MetadataMachine(BrokerValues(1, {}))
 
     @property
     def family(self) -> QuotaFamily:

@@ -10,6 +10,16 @@ from hypothesis import strategies as st
 
 from rivven.machine.state_machine import JournalRecord
 from rivven.metadata import records as r
+from rivven.metadata.acls import AclsAdded, AclsRemoved
+from rivven.metadata.identifiers import ClusterInitialised, ProducerIdsReserved
+from rivven.metadata.topics import (
+    BrokerConfigsChanged,
+    PartitionsAdded,
+    TopicConfigsChanged,
+    TopicCreated,
+    TopicDeleted,
+)
+from rivven.metadata.users import ScramDeleted, ScramUpserted
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 
@@ -19,68 +29,68 @@ BINDING = AclBinding(
     ResourceType.TOPIC, "orders", PatternType.PREFIXED, "User:ann", "*", Operation.READ, Permission.DENY
 )
 
-GOLDEN: list[tuple[r.MetadataEvent, bytes, bytes]] = [
+GOLDEN: list[tuple[object, bytes, bytes]] = [
     (
-        r.ClusterInitialised("AAAAAAAAQACAAAAAAAAAAA"),
+        ClusterInitialised("AAAAAAAAQACAAAAAAAAAAA"),
         b"cluster/AAAAAAAAQACAAAAAAAAAAA",
         b'\x01{"kind":"cluster","cluster_id":"AAAAAAAAQACAAAAAAAAAAA"}',
     ),
     (
-        r.TopicCreated("orders", TOPIC_ID, 3, {"retention.ms": "5"}, False),
+        TopicCreated("orders", TOPIC_ID, 3, {"retention.ms": "5"}, False),
         b"topic/orders",
         b'\x01{"kind":"topic","name":"orders","id":"0b46b6f36c4e4a339a2e3a4c7d0a5f11","partitions":3,'
         b'"configs":{"retention.ms":"5"}}',
     ),
     (
-        r.TopicCreated("__consumer_offsets", TOPIC_ID, 50, {}, True),
+        TopicCreated("__consumer_offsets", TOPIC_ID, 50, {}, True),
         b"topic/__consumer_offsets",
         b'\x01{"kind":"topic","name":"__consumer_offsets","id":"0b46b6f36c4e4a339a2e3a4c7d0a5f11",'
         b'"partitions":50,"internal":true}',
     ),
     (
-        r.TopicDeleted(TOPIC_ID),
+        TopicDeleted(TOPIC_ID),
         b"topic-deleted/0b46b6f36c4e4a339a2e3a4c7d0a5f11",
         b'\x01{"kind":"topic-deleted","id":"0b46b6f36c4e4a339a2e3a4c7d0a5f11"}',
     ),
     (
-        r.PartitionsAdded(TOPIC_ID, 9),
+        PartitionsAdded(TOPIC_ID, 9),
         b"partitions/0b46b6f36c4e4a339a2e3a4c7d0a5f11",
         b'\x01{"kind":"partitions","id":"0b46b6f36c4e4a339a2e3a4c7d0a5f11","partitions":9}',
     ),
     (
-        r.TopicConfigsChanged(TOPIC_ID, {}),
+        TopicConfigsChanged(TOPIC_ID, {}),
         b"topic-configs/0b46b6f36c4e4a339a2e3a4c7d0a5f11",
         b'\x01{"kind":"topic-configs","id":"0b46b6f36c4e4a339a2e3a4c7d0a5f11","configs":{}}',
     ),
     (
-        r.BrokerConfigsChanged("", {"log.retention.ms": "5"}),
+        BrokerConfigsChanged("", {"log.retention.ms": "5"}),
         b"broker-configs/",
         b'\x01{"kind":"broker-configs","scope":"","configs":{"log.retention.ms":"5"}}',
     ),
     (
-        r.ScramUpserted("ann", VERIFIER),
+        ScramUpserted("ann", VERIFIER),
         b"scram/ann",
         b'\x01{"kind":"scram","user":"ann","mechanism":"SCRAM-SHA-256","iterations":4096,"salt":"c2FsdA==",'
         b'"stored_key":"c3Nzc3Nzc3Nzc3Nzc3Nzc3Nzc3Nzc3Nzc3Nzc3Nzc3M=",'
         b'"server_key":"a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s="}',
     ),
     (
-        r.ScramDeleted("ann", ScramMechanism.SCRAM_SHA_512),
+        ScramDeleted("ann", ScramMechanism.SCRAM_SHA_512),
         b"scram-deleted/ann",
         b'\x01{"kind":"scram-deleted","user":"ann","mechanism":"SCRAM-SHA-512"}',
     ),
     (
-        r.AclsAdded((BINDING,)),
+        AclsAdded((BINDING,)),
         b"acls/1",
         b'\x01{"kind":"acls","acls":[[2,"orders",4,"User:ann","*",3,2]]}',
     ),
     (
-        r.AclsRemoved((BINDING,)),
+        AclsRemoved((BINDING,)),
         b"acls-removed/1",
         b'\x01{"kind":"acls-removed","acls":[[2,"orders",4,"User:ann","*",3,2]]}',
     ),
     (
-        r.ProducerIdsReserved(2000),
+        ProducerIdsReserved(2000),
         b"producer-ids/2000",
         b'\x01{"kind":"producer-ids","next":2000}',
     ),
@@ -88,7 +98,7 @@ GOLDEN: list[tuple[r.MetadataEvent, bytes, bytes]] = [
 
 
 @pytest.mark.parametrize(("event", "key", "value"), GOLDEN, ids=[str(key) for _, key, _ in GOLDEN])
-def test_the_bytes_of_version_1_never_change(event: r.MetadataEvent, key: bytes, value: bytes) -> None:
+def test_the_bytes_of_version_1_never_change(event: object, key: bytes, value: bytes) -> None:
     assert r.encode(event) == JournalRecord(key, value)
     assert r.decode(JournalRecord(key, value)) == event
 
@@ -96,7 +106,7 @@ def test_the_bytes_of_version_1_never_change(event: r.MetadataEvent, key: bytes,
 @pytest.mark.parametrize("configs", [{"cleanup.policy": ""}, {"segment.jitter.ms": "0"}])
 def test_settings_the_first_version_did_not_know_are_the_second(configs: dict[str, str]) -> None:
     """A broker that knows only the first would delete what a topic without cleanup.policy keeps."""
-    for event in (r.TopicCreated("t", TOPIC_ID, 1, configs, False), r.TopicConfigsChanged(TOPIC_ID, configs)):
+    for event in (TopicCreated("t", TOPIC_ID, 1, configs, False), TopicConfigsChanged(TOPIC_ID, configs)):
         record = r.encode(event)
         assert record.value[0] == 2
         assert r.decode(record) == event
@@ -104,7 +114,7 @@ def test_settings_the_first_version_did_not_know_are_the_second(configs: dict[st
 
 def test_unknown_members_are_ignored_so_that_versions_can_grow() -> None:
     value = b'\x01{"kind":"producer-ids","next":5,"later":true}'
-    assert r.decode(JournalRecord(b"", value)) == r.ProducerIdsReserved(5)
+    assert r.decode(JournalRecord(b"", value)) == ProducerIdsReserved(5)
 
 
 @pytest.mark.parametrize(
@@ -146,9 +156,9 @@ def test_any_text_survives(name: str, configs: dict[str, str]) -> None:
     for text in (*configs, *configs.values()):
         if not text.isprintable():
             return
-    event = r.TopicCreated(name, TOPIC_ID, 1, configs, False)
+    event = TopicCreated(name, TOPIC_ID, 1, configs, False)
     assert r.decode(r.encode(event)) == event
 
 
 def test_no_key_material_in_a_repr() -> None:
-    assert "sssss" not in repr(r.ScramUpserted("ann", VERIFIER))
+    assert "sssss" not in repr(ScramUpserted("ann", VERIFIER))

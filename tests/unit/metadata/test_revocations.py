@@ -32,7 +32,7 @@ JWT = Credential("jwt", "id-1", issuer="https://issuer", subject="alice", issued
 
 class World:
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}), 1)
+        self.machine = MetadataMachine(BrokerValues(1, {}))
 
     def submit(self, command: Any, now_ms: int = 0) -> Any:
         outcome = self.machine.decide(command, 1, now_ms)

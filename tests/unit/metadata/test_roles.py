@@ -18,7 +18,7 @@ SHIPPING = DynamicRole("shipping", (Permit("topic:orders-*", ("consume",)),), "r
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, {}), 1)
+    return MetadataMachine(BrokerValues(1, {}))
 
 
 def do(machine: MetadataMachine, command: Any) -> Any:
@@ -109,7 +109,7 @@ def test_a_snapshot_makes_an_equal_image(machine: MetadataMachine, monkeypatch: 
     do(machine, PutRole(SHIPPING))
     for name in "abcde":
         do(machine, GrantRole("shipping", (f"user:{name}",)))
-    other = MetadataMachine(BrokerValues(1, {}), 1)
+    other = MetadataMachine(BrokerValues(1, {}))
     for event in machine.snapshot():
         other.apply(records.decode(records.encode(event)))
     ours, theirs = machine.image.of(Roles), other.image.of(Roles)

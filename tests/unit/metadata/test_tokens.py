@@ -19,7 +19,7 @@ from tests.unit.metadata.token_world import ALICE, BOB, DAY, NOW, issue, secret
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, {}), 1)
+    return MetadataMachine(BrokerValues(1, {}))
 
 
 def run(machine: MetadataMachine, command: Any, now_ms: int = NOW) -> Any:
@@ -56,7 +56,7 @@ def test_issue_stores_everything_and_survives_a_snapshot(machine: MetadataMachin
     assert (token.expires_at_ms, token.max_expires_at_ms) == (NOW + DAY, NOW + 7 * DAY)
     run(machine, t.RotateToken("one", secret(2), overlap_ms=DAY))
     run(machine, t.RecordTokenUses((("one", NOW + 5, "10.1.1.1"),)))
-    copy = MetadataMachine(BrokerValues(1, {}), 1)
+    copy = MetadataMachine(BrokerValues(1, {}))
     for event in machine.snapshot():
         copy.apply(copy.decode(copy.encode(event)))
     assert list(tokens(copy)) == list(tokens(machine))

@@ -10,12 +10,12 @@ import pytest
 
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata import topic_changes
+from rivven.metadata import topics
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.metadata.controller import MetadataMachine
-from rivven.metadata.records import TopicCreated, TopicDeleted
 from rivven.metadata.topic_names import GROUP_TOPIC, name_problem
+from rivven.metadata.topics import TopicCreated, TopicDeleted
 
 NODE = 7
 
@@ -28,7 +28,7 @@ class Machine:
     """The machine with its decisions applied at once."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(NODE, {**broker_defaults(), "num.partitions": 3}), NODE)
+        self.machine = MetadataMachine(BrokerValues(NODE, {**broker_defaults(), "num.partitions": 3}))
         self.events: list[Any] = []
 
     def do(self, command: Any) -> Any:
@@ -138,7 +138,7 @@ def test_manual_assignments_give_the_count(machine: Machine) -> None:
 
 
 def test_the_node_is_full_at_some_point(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(topic_changes, "PARTITIONS_TOTAL_MAX", 10)
+    monkeypatch.setattr(topics, "PARTITIONS_TOTAL_MAX", 10)
     machine.do(CreateTopic("a", identity(1), 8))
     assert machine.refused(CreateTopic("b", identity(2), 3)) is ErrorCode.POLICY_VIOLATION
     machine.do(CreateTopic("b", identity(2), 2))

@@ -32,7 +32,7 @@ ANN = (derive_verifier(SHA_256, "pw", b"salt" * 4, 4096), derive_verifier(SHA_51
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    made = MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    made = MetadataMachine(BrokerValues(1, broker_defaults()))
     do(made, StoreScram("ann", ANN))
     return made
 
@@ -140,7 +140,7 @@ def test_replacing_a_credential_in_one_request_keeps_the_settings(machine: Metad
 
 def test_the_snapshot_holds_the_settings(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", enabled=False, add_groups=("dev",)))
-    copy = MetadataMachine(BrokerValues(1, broker_defaults()), 1)
+    copy = MetadataMachine(BrokerValues(1, broker_defaults()))
     for event in machine.snapshot():
         copy.apply(copy.decode(copy.encode(event)))
     assert settings(copy) == settings(machine) == UserSettings(False, ("dev",))

@@ -28,7 +28,7 @@ class World:
     """The routes over a machine that commits at once."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}), 1)
+        self.machine = MetadataMachine(BrokerValues(1, {}))
         metadata = SimpleNamespace(image=self.machine.image, submit=self.submit)
         self.rows = {row.method: row for row in module.routes(metadata)}  # type: ignore[arg-type]
 

@@ -16,7 +16,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import users as module
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import Call, Permission, Route
-from rivven.metadata import credential_changes
+from rivven.metadata import users
 from rivven.metadata.service import MetadataService
 from rivven.metadata.users import DynamicUsers
 from rivven.protocol.scram import ScramMechanism
@@ -160,7 +160,7 @@ async def test_names_that_are_taken_or_cannot_be(world: World) -> None:
 async def test_one_user_too_many_is_refused_before_its_password_is_hashed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(credential_changes, "USERS_MAX", 0)
+    monkeypatch.setattr(users, "USERS_MAX", 0)
     monkeypatch.setattr(module, "verifiers_of", lambda *_: pytest.fail("hashed"))
     with pytest.raises(RivvenError, match="at most 0 users") as caught:
         await world.call("POST", LIST, name="carol", password=PASSWORD)

@@ -1,18 +1,19 @@
-"""Deciding about ACL rules, and which rules a filter matches (KIP-11, KIP-290). Pure.
+"""The family of access rules, and which rules a filter matches (KIP-11, KIP-290).
 
-A rule that no resource could ever be meant by (a wildcard of groups as principal) is refused: it would look
-like protection and be none. What Kafka stores although it matches nothing is stored, and doubted.
+A rule that could never apply, such as one for a wildcard of groups, is refused, because it would only look
+like protection. Where Kafka accepts such a rule it is stored, and `doubt_about` explains the problem.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, ClassVar
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.metadata import records as r
-from rivven.metadata.commands import CreateAcls, DeleteAcls
-from rivven.metadata.image import MetadataImage
+from rivven.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
+from rivven.metadata.family import Decided, EventCodec, Image
 from rivven.metadata.topic_names import name_problem
 from rivven.types import (
     CLUSTER_NAME,
@@ -36,28 +37,136 @@ NAME_CHARACTERS_MAX = 1_024
 """Longest resource, principal or host text of a rule; longer ones match nothing that exists."""
 
 
-def create_acls(
-    image: MetadataImage, command: CreateAcls
-) -> tuple[tuple[r.MetadataEvent, ...], list[RivvenError | None]]:
+ACLS_PER_RECORD = 500
+"""Rules per snapshot event, so that one record stays below 100 KB."""
+
+
+@dataclass(frozen=True, slots=True)
+class AclsAdded:
+    """Rules that now hold."""
+
+    bindings: tuple[AclBinding, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AclsRemoved:
+    """Rules that no longer hold."""
+
+    bindings: tuple[AclBinding, ...]
+
+
+class Acls:
+    """The family of access rules, in the order of their creation."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            AclsAdded,
+            "acls",
+            lambda event: str(len(event.bindings)),
+            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
+            lambda document: AclsAdded(_acls(document)),
+        ),
+        EventCodec(
+            AclsRemoved,
+            "acls-removed",
+            lambda event: str(len(event.bindings)),
+            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
+            lambda document: AclsRemoved(_acls(document)),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (CreateAcls, DeleteAcls, RemoveAcls)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self._bindings: dict[AclBinding, None] = {}
+        self._view: tuple[AclBinding, ...] | None = ()
+
+    @property
+    def bindings(self) -> tuple[AclBinding, ...]:
+        """All rules. They are copied once after each change."""
+        if self._view is None:
+            self._view = tuple(self._bindings)
+        return self._view
+
+    @property
+    def count(self) -> int:
+        return len(self._bindings)
+
+    def has(self, binding: AclBinding) -> bool:
+        return binding in self._bindings
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, CreateAcls):
+            return create_acls(image, command)
+        if isinstance(command, DeleteAcls):
+            return delete_acls(image, command)
+        removed = tuple(filter(self.has, dict.fromkeys(command.bindings)))
+        return ((AclsRemoved(removed),) if removed else ()), None
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        self._view = None
+        if isinstance(event, AclsAdded):
+            self._bindings.update(dict.fromkeys(event.bindings))
+        else:
+            for binding in event.bindings:
+                del self._bindings[binding]
+
+    def events(self) -> Iterator[Any]:
+        bindings = self.bindings
+        for start in range(0, len(bindings), ACLS_PER_RECORD):
+            yield AclsAdded(bindings[start : start + ACLS_PER_RECORD])
+
+
+def _acl_members(binding: AclBinding) -> list[Any]:
+    return [
+        int(binding.resource_type),
+        binding.resource_name,
+        int(binding.pattern_type),
+        binding.principal,
+        binding.host,
+        int(binding.operation),
+        int(binding.permission),
+    ]
+
+
+def _acls(document: dict[str, Any]) -> tuple[AclBinding, ...]:
+    return tuple(
+        AclBinding(
+            ResourceType(resource_type),
+            resource_name,
+            PatternType(pattern_type),
+            principal,
+            host,
+            Operation(operation),
+            Permission(permission),
+        )
+        for resource_type, resource_name, pattern_type, principal, host, operation, permission in document[
+            "acls"
+        ]
+    )
+
+
+def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], list[RivvenError | None]]:
     """See `CreateAcls`. A rule that exists already is created again without effect."""
     results: list[RivvenError | None] = []
     added: dict[AclBinding, None] = {}
     for binding in command.bindings:
         try:
             check_binding(binding)
-            if not image.has_acl(binding):
-                if image.acl_count + len(added) >= RULES_MAX:
+            if not image.of(Acls).has(binding):
+                if image.of(Acls).count + len(added) >= RULES_MAX:
                     raise RivvenError(f"there can be at most {RULES_MAX} rules", ErrorCode.POLICY_VIOLATION)
                 added[binding] = None
             results.append(None)
         except RivvenError as error:
             results.append(error)
-    return ((r.AclsAdded(tuple(added)),) if added else ()), results
+    return ((AclsAdded(tuple(added)),) if added else ()), results
 
 
 def delete_acls(
-    image: MetadataImage, command: DeleteAcls
-) -> tuple[tuple[r.MetadataEvent, ...], list[RivvenError | list[AclBinding]]]:
+    image: Image, command: DeleteAcls
+) -> tuple[tuple[Any, ...], list[RivvenError | list[AclBinding]]]:
     """See `DeleteAcls`. A rule matched by two filters is reported by both and removed once."""
     results: list[RivvenError | list[AclBinding]] = []
     removed: dict[AclBinding, None] = {}
@@ -65,18 +174,12 @@ def delete_acls(
         try:
             check_filter(asked)
             found = named(image, asked)
-            matched = matching(image.acls[1], asked) if found is None else found
+            matched = matching(image.of(Acls).bindings, asked) if found is None else found
             removed.update(dict.fromkeys(matched))
             results.append(matched)
         except RivvenError as error:
             results.append(error)
-    return ((r.AclsRemoved(tuple(removed)),) if removed else ()), results
-
-
-def remove_acls(image: MetadataImage, bindings: Iterable[AclBinding]) -> tuple[r.MetadataEvent, ...]:
-    """See `RemoveAcls`."""
-    removed = tuple(binding for binding in dict.fromkeys(bindings) if image.has_acl(binding))
-    return (r.AclsRemoved(removed),) if removed else ()
+    return ((AclsRemoved(tuple(removed)),) if removed else ()), results
 
 
 def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBinding]:
@@ -84,7 +187,7 @@ def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBindin
     return [binding for binding in bindings if matches(asked, binding)]
 
 
-def named(image: MetadataImage, asked: AclFilter) -> list[AclBinding] | None:
+def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
     """What a filter matches that leaves nothing open: one rule or none, found without looking at all of them.
     None for every other filter."""
     if asked.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
@@ -102,7 +205,7 @@ def named(image: MetadataImage, asked: AclFilter) -> list[AclBinding] | None:
         asked.operation,
         asked.permission,
     )
-    return [rule] if image.has_acl(rule) else []
+    return [rule] if image.of(Acls).has(rule) else []
 
 
 def matches(asked: AclFilter, binding: AclBinding) -> bool:
