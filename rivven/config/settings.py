@@ -49,8 +49,7 @@ class Setting:
     `synonym` of a topic setting is the broker setting that gives its default, None where no broker setting
     does. `maximum` of a text is its number of characters. `mutable` says whether it can
     be changed while the broker runs. `file_key` is the key of the configuration file that sets it when that
-    is not the name itself under `broker:` (the Rivven document names it); such a setting has no second place
-    in the file.
+    is not the name itself under `broker:` (such a setting has no second place in the file).
     """
 
     name: str

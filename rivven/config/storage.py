@@ -1,7 +1,6 @@
 """The section `storage`: whether data is encrypted on disk, and who keeps the keys.
 
-Values and their contradictions only; nothing is opened here. The keys `enabled`, `algorithm`, `key_source`,
-`key_rotation_days` and `kms` are those of the Rivven security document.
+Values and their contradictions only; nothing is opened here.
 """
 
 from __future__ import annotations
