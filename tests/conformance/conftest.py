@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.client import Client
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
 PLAIN = "sasl_plaintext"
@@ -32,7 +32,7 @@ def extra(request: pytest.FixtureRequest) -> dict[str, object]:
 
 @pytest.fixture(scope="session")
 def shared_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
-    yield from _running(tmp_path_factory, {}, {})
+    yield from _running(tmp_path_factory, NO_RETENTION_CHECK, {})
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.reference import Reference
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
 USER_PREFIX = "open-"  # topics and groups the ordinary user may use
@@ -46,7 +46,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
     clients have one. How that works is shown over the wire by conformance/, with brokers of its own.
     """
     settings = {"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 1}
-    broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings)
+    broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings | NO_RETENTION_CHECK)
     with broker:
         yield broker
         assert broker.running, f"the broker died: {broker.tail()}"

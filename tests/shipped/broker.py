@@ -47,6 +47,13 @@ FAST_SETTINGS = {
     "offsets.topic.num.partitions": 4,
 }
 
+# For brokers that live longer than five minutes. Many sample records have timestamps of years ago, and
+# retention would delete them in the middle of whichever test runs at that moment.
+NO_RETENTION_CHECK = {
+    "log.retention.check.interval.ms": 86_400_000,
+    "producer.id.expiration.check.interval.ms": 86_400_000,
+}
+
 
 class BrokerDidNotStart(AssertionError):
     """The process ended or stayed silent; the message holds its log."""
