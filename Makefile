@@ -11,8 +11,11 @@ WORKERS ?= 4
 # files with few slow tests leave.
 PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 
-# Compiled once: otherwise every worker compiles all tests, and every command that a test starts what it
-# imports.
+# Which tests `make test` selects. `MARKS=nightly` runs the others, and `MARKS=` all of them.
+MARKS ?= not nightly
+
+# Without bytecode every worker would compile all tests, and every command that a test starts would compile what it
+# imports. For the same reason the first `make test` collects the tests once before the workers do.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -25,9 +28,10 @@ run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and cli
 	@$(PYTHON) tools/environment.py run $(VENV)
 	@exec $(BIN)/rivven server --dev $(ARGS)
 
-test:  ## the whole test suite (ten minutes on two cores); ends with the list of skips
+test:  ## the test suite without its nightly part; ends with the list of skips
 	@$(PYTHON) tools/environment.py dev $(VENV)
-	$(PYTEST) $(PARALLEL) -m "not nightly" $(TESTS)
+	@test -d tests/conformance/__pycache__ || $(PYTEST) --collect-only $(TESTS) >/dev/null || true
+	$(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
 
 lint:  ## format, lint, types and import contracts
 	@$(PYTHON) tools/environment.py dev $(VENV)
@@ -44,12 +48,11 @@ bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 	$(PYTEST) -q benches --benchmark-enable --benchmark-only --benchmark-sort=name -p no:xdist
 	$(BIN)/python -m benches
 
-nightly:  ## 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
+nightly:  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
 		RIVVEN_TLS_SWAPS=1000 \
-		$(PYTEST) $(PARALLEL) --timeout 14400 tests/durability tests/simulation tests/properties tests/fuzz tests/unit \
-		tests/interop/test_reauthentication.py tests/interop/test_tls_swaps.py
+		$(PYTEST) $(PARALLEL) --timeout 14400 $(TESTS)
 
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has
 	@$(PYTHON) tools/pythons.py

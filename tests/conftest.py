@@ -52,8 +52,14 @@ def pytest_collection() -> Any:
         gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)  # The marks must be there before `-m` selects by them.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    seen = set()
     for item in items:
+        function = item.nodeid.partition("[")[0]
+        if function in seen and item.get_closest_marker("nightly_variants"):
+            item.add_marker(pytest.mark.nightly)
+        seen.add(function)
         if _DOWNLOADED & set(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.timeout(DOWNLOAD_SECONDS_MAX))  # behind a mark of the test's own
 

@@ -69,7 +69,9 @@ def main() -> int:
             f"VENV=.venv/pythons/{name}",
             f"TESTS={' '.join(tests())}",
         ]
-        outcomes[name] = "FAILED" if subprocess.call(command, cwd=ROOT) else "passed"
+        # These tests import few of the packages, and compiling all of them is most of an installation.
+        environment = os.environ | {"PIP_COMPILE": "false"}
+        outcomes[name] = "FAILED" if subprocess.call(command, cwd=ROOT, env=environment) else "passed"
     for name, outcome in outcomes.items():
         print(f"rivven: Python {name}: {outcome}")
     return int("FAILED" in outcomes.values())

@@ -265,6 +265,7 @@ def test_a_change_is_refused_when_a_required_output_fails_and_data_goes_on(own_d
 
 
 @pytest.mark.durability
+@pytest.mark.nightly
 def test_the_chain_survives_kill_9_under_load(own_directory: Path) -> None:
     own = ShippedBroker(
         own_directory, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}

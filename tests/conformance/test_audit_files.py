@@ -42,6 +42,7 @@ def report_of(directory: Path, code: int = 0) -> dict[str, Any]:
     return report
 
 
+@pytest.mark.nightly
 def test_follow_shows_each_event_once_over_rotations_and_restarts(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
         # The newest event is asked for so that the follower is seen to follow before the load begins.
@@ -94,6 +95,7 @@ def test_every_use_of_super_user_rights_is_recorded_with_the_key_that_gave_them(
 
 
 @pytest.mark.durability
+@pytest.mark.nightly
 def test_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
     extra = {"audit": SMALL | {"retention": {"max_files": 2}}}
     broker = ShippedBroker(own_directory, extra=extra).start()
@@ -145,6 +147,7 @@ def events_of_all(broker: ShippedBroker) -> list[dict[str, Any]]:
     return [json.loads(line) for path in paths for line in path.read_bytes().splitlines()]
 
 
+@pytest.mark.nightly
 def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Path) -> None:
     """The broker is stopped; somebody with the files but without the key removes the oldest one."""
     with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
@@ -167,6 +170,7 @@ def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Pat
     assert any("no record says that they were removed" in reason for reason in reasons)
 
 
+@pytest.mark.nightly
 def test_heads_kept_elsewhere_find_what_the_chain_cannot(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         load(broker, 5)
@@ -187,6 +191,7 @@ def test_heads_kept_elsewhere_find_what_the_chain_cannot(own_directory: Path) ->
         rivven_audit("verify", directory, "--head", wrong, code=1)
 
 
+@pytest.mark.nightly
 def test_signing_anew_with_another_key_is_found_with_a_copy_of_the_public_key(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         load(broker, 5)
@@ -235,6 +240,7 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
             assert done.returncode and reason in done.stderr, done.stderr
 
 
+@pytest.mark.nightly
 def test_a_log_stands_for_the_files_that_were_rotated_out_of_it(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
         load(broker, 200)
@@ -246,6 +252,7 @@ def test_a_log_stands_for_the_files_that_were_rotated_out_of_it(own_directory: P
 
 
 @pytest.mark.parametrize("overflow", ["count", "block"])
+@pytest.mark.nightly
 def test_when_a_required_output_falls_behind_the_policy_holds(own_directory: Path, overflow: str) -> None:
     nowhere = {"type": "stream", "bootstrap_servers": "127.0.0.1:1", "topic": "t", "required": True}
     audit = {"allowed": "each", "queue_events": 100, "overflow": overflow}

@@ -13,6 +13,8 @@ from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.trail import log_of, rivven_audit
 
+pytestmark = pytest.mark.nightly_variants
+
 
 def written_anew(lines: list[bytes], *, drop: str) -> bytes:
     """The events without those of the action `drop`, numbered and chained from the beginning."""

@@ -128,6 +128,7 @@ def test_what_cannot_be_closed_does_not_keep_the_process(own_directory: Path) ->
     "configs", [{}, {"flush_messages": "1000000", "flush_ms": "600000"}], ids=["strict", "relaxed"]
 )
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "sealed"])
+@pytest.mark.nightly_variants
 def test_a_deleted_topic_holds_no_space(
     own_directory: Path, configs: dict[str, str], encrypted: bool
 ) -> None:

@@ -141,6 +141,7 @@ def test_a_marker_is_in_no_file_and_in_many_without_encryption(
         assert len(found) >= 4
 
 
+@pytest.mark.nightly
 def test_switched_on_later_and_off_again(broker: ShippedBroker) -> None:
     broker.change(storage={"encryption": {"enabled": False}})
     use = EncryptedUse(broker.start())
@@ -175,6 +176,7 @@ def test_switched_on_later_and_off_again(broker: ShippedBroker) -> None:
     assert marked_files([broker.data], ["marker-during"]) == {}
 
 
+@pytest.mark.nightly
 def test_a_topic_may_differ_from_the_broker(broker: ShippedBroker) -> None:
     use = EncryptedUse(broker.start())
     use.create("plain", encryption_enabled="false")
@@ -212,6 +214,7 @@ def test_without_keys_a_topic_cannot_be_encrypted(broker: ShippedBroker) -> None
     assert not key_directory(broker).exists()
 
 
+@pytest.mark.nightly
 def test_no_key_and_no_passphrase_is_said_or_stored_anywhere(broker: ShippedBroker, tmp_path: Path) -> None:
     passphrase = tmp_path / "passphrase"
     passphrase.write_text("canary passphrase 7731\n")
@@ -343,6 +346,7 @@ def assert_whole(broker: ShippedBroker) -> None:
     assert numbers(EncryptedUse(broker.start()).consume("t", 20)) == list(range(10, 30))
 
 
+@pytest.mark.nightly
 def test_another_keyring_is_refused_and_destroys_nothing(stopped: ShippedBroker, tmp_path: Path) -> None:
     other = ShippedBroker(tmp_path / "other", extra={"storage": encryption()})
     other.start()
@@ -358,6 +362,7 @@ def test_another_keyring_is_refused_and_destroys_nothing(stopped: ShippedBroker,
     assert_whole(stopped)
 
 
+@pytest.mark.nightly
 def test_a_keyring_that_is_none_is_refused_by_name(stopped: ShippedBroker) -> None:
     keyring = key_directory(stopped) / "keyring"
     ours = keyring.read_bytes()
@@ -383,6 +388,7 @@ def test_a_keyring_that_is_none_is_refused_by_name(stopped: ShippedBroker) -> No
         pytest.param("cut", 0, marks=pytest.mark.nightly),
     ],
 )
+@pytest.mark.nightly
 def test_damage_is_found_in_every_kind_of_file(stopped: ShippedBroker, damage: str, half: int) -> None:
     """A start for each kind of file: every kind is flipped or cut, at night both."""
     keys = key_directory(stopped)

@@ -105,6 +105,7 @@ def recorded(broker: ShippedBroker, event_type: str) -> list[str]:
     return [event["result"] for event in events(broker) if event["event_type"] == event_type]
 
 
+@pytest.mark.nightly_variants
 def test_a_topic_can_be_deleted(broker: ShippedBroker) -> None:
     with Client(broker.connection(PLAIN)) as client:
         topic, other = topic_with_records(client), client.create_topic()
@@ -123,6 +124,7 @@ def test_a_topic_can_be_deleted(broker: ShippedBroker) -> None:
         wait(broker, lambda: client.produce(other, batch(b"x")).error_code == E.NONE)
 
 
+@pytest.mark.nightly
 def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: ShippedBroker) -> None:
     """Whatever is free for a moment is taken by another process, and clients log in, commit and produce."""
     with Client(broker.connection(PLAIN)) as client:
@@ -144,6 +146,7 @@ def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: Ship
         rivven_audit("verify", log_of(broker))
 
 
+@pytest.mark.nightly_variants
 def test_records_can_be_deleted(broker: ShippedBroker) -> None:
     """The disk is full of records, and producers go on all the time."""
     with Client(broker.connection(PLAIN)) as client:
@@ -159,6 +162,7 @@ def test_records_can_be_deleted(broker: ShippedBroker) -> None:
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.nightly_variants
 def test_shorter_retention_makes_room_after_a_restart(broker: ShippedBroker, end: str) -> None:
     with Client(broker.connection(PLAIN)) as client:
         topic, other = topic_with_records(client, 8), client.create_topic()

@@ -5,9 +5,13 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.keys_commands import KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker
+
+pytestmark = pytest.mark.nightly
 
 SECONDS_MAX = 60.0
 

@@ -6,11 +6,15 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from rivven.security.keys.key_file import PrivateFiles
 from rivven.security.keys.keyring_file import KEYRING_NAME, KeyringFile
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker
+
+pytestmark = pytest.mark.nightly
 
 DAYS = 90
 DAY_MS = 86_400_000

@@ -15,6 +15,8 @@ from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, found_in
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 
+pytestmark = pytest.mark.nightly
+
 GONE, KEPT = "gone", "kept"
 BOOTSTRAP = "encryption.key"
 PLAIN = "sasl_plaintext"

@@ -41,6 +41,7 @@ def test_keys_are_made_once_and_the_broker_starts_with_them(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("lost", ["encryption.key", "keyring"])
+@pytest.mark.nightly
 def test_lost_keys_are_never_replaced_by_new_ones(tmp_path: Path, lost: str) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     made = init(broker)

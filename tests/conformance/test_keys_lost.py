@@ -83,6 +83,7 @@ def test_an_older_key_store_gives_no_new_keys_and_the_right_one_brings_everythin
         assert client.values("rewritten") == [VALUE] * 6
 
 
+@pytest.mark.nightly
 def test_a_topic_starts_over_when_its_keys_are_given_up(place: Place) -> None:
     with place.client() as client:
         for topic in ("lost", "whole"):
@@ -127,6 +128,7 @@ def test_groups_are_there_again_when_their_keys_are(place: Place, tmp_path: Path
         assert client.committed("group", "read").committed_offset == 7
 
 
+@pytest.mark.nightly
 def test_groups_begin_anew_when_their_keys_are_given_up(place: Place) -> None:
     with place.client() as client:
         client.create_topic("counted")
@@ -152,6 +154,7 @@ def test_groups_begin_anew_when_their_keys_are_given_up(place: Place) -> None:
         assert client.committed("group-of-after", "counted").committed_offset == 3
 
 
+@pytest.mark.nightly
 def test_a_journal_that_was_sealed_is_not_replaced_by_switching_encryption_off(
     place: Place, tmp_path: Path
 ) -> None:

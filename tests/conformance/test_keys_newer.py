@@ -5,9 +5,13 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker
+
+pytestmark = pytest.mark.nightly
 
 PLAIN = "sasl_plaintext"
 BOOTSTRAP = "encryption.key"

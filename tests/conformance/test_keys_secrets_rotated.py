@@ -12,6 +12,8 @@ from tests.conformance.test_users import challenge
 from tests.conformance.web import Web, web_of
 from tests.shipped.broker import ShippedBroker
 
+pytestmark = pytest.mark.nightly_variants
+
 
 @pytest.fixture(params=[False, True], ids=["plain", "encrypted"])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ShippedBroker]:
@@ -62,6 +64,7 @@ def test_tokens_of_before_go_on_and_unknown_users_look_as_ever(broker: ShippedBr
     assert '"secret:token-hash"' in audit and '"secret:scram-decoy"' in audit
 
 
+@pytest.mark.nightly
 def test_the_audit_trail_is_verified_across_rotations_of_its_key(broker: ShippedBroker) -> None:
     keys, encrypts = KeysCommand(broker), (broker.data / "encryption.key").exists()
     first = keys.json("export-public-key", "--signing", "audit")

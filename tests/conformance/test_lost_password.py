@@ -53,6 +53,7 @@ def test_the_new_password_counts_the_old_one_does_not_and_the_audit_log_has_it(o
     assert verified.returncode == 0, verified
 
 
+@pytest.mark.nightly
 def test_the_development_servers_files_follow(tmp_path: Path) -> None:
     dev = DevBroker(tmp_path)
     with dev:
@@ -70,6 +71,7 @@ def test_the_development_servers_files_follow(tmp_path: Path) -> None:
         assert listed.returncode == 0
 
 
+@pytest.mark.nightly
 def test_what_is_not_there_is_named(own_directory: Path, tmp_path: Path) -> None:
     broker = ShippedBroker(own_directory, protocols=(PLAIN,))
     broker.init()

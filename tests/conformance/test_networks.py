@@ -12,6 +12,8 @@ import pytest
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 
+pytestmark = pytest.mark.nightly_variants
+
 ELSEWHERE, HERE = ["192.0.2.0/24", "2001:db8::/32"], ["127.0.0.0/8", "192.0.2.0/24"]
 
 

@@ -355,6 +355,7 @@ GOOD_ISSUER = {"issuer": "https://a.example", "audiences": ["x"]}
 
 
 @pytest.mark.parametrize("where", ["listener", "admin", "both"])
+@pytest.mark.nightly_variants
 def test_beside_client_certificates_an_issuer_needs_a_prefix(
     tmp_path: Path, issuer: ScriptedIssuer, where: str
 ) -> None:
@@ -406,6 +407,7 @@ def test_beside_client_certificates_an_issuer_needs_a_prefix(
         ),
     ],
 )
+@pytest.mark.nightly_variants
 def test_a_start_that_is_refused(tmp_path: Path, keys: dict[str, Any], reason: str) -> None:
     broker = ShippedBroker(tmp_path / "b")
     broker.init()

@@ -88,6 +88,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
 @pytest.mark.parametrize("which", [0, 1], ids=["closed", "active"])
+@pytest.mark.nightly_variants
 def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bool) -> None:
     topic, other = f"t-{which}-{kill}", f"other-{which}-{kill}"
     topic_id = place.filled(topic)
@@ -117,6 +118,7 @@ def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bo
     assert metric(place.broker, "rivven_partitions_offline") == 0
 
 
+@pytest.mark.nightly
 def test_without_the_mark_it_is_believed(place: Place) -> None:
     """The control: what is forged here passes for a segment. So it is with a key store of before, until the
     topic is known to be only sealed."""
@@ -139,6 +141,7 @@ def test_without_the_mark_it_is_believed(place: Place) -> None:
 
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
+@pytest.mark.nightly
 def test_what_a_re_encrypted_topic_was_before_is_refused(place: Place, tmp_path: Path, kill: bool) -> None:
     """The plain files were genuine once, and nobody can tell them from forged ones."""
     topic = f"rewritten-{kill}"
@@ -181,6 +184,7 @@ def believed_when_told_so(place: Place, topic: str, whole: list[bytes | None]) -
     assert place.may_hold_plain(topic)
 
 
+@pytest.mark.nightly
 def test_switched_off_plain_segments_count_again_and_not_before_the_key_store_says_so(place: Place) -> None:
     topic_id = place.filled("off")
     blocked = place.store / "topics" / f"{topic_id}.keys.tmp"
@@ -214,6 +218,7 @@ def test_switched_off_plain_segments_count_again_and_not_before_the_key_store_sa
         assert client.values("off") == whole
 
 
+@pytest.mark.nightly
 def test_offsets_of_groups_are_not_forged_so_either(place: Place) -> None:
     place.filled("grouped")
     with place.client() as client:

@@ -192,6 +192,7 @@ def many_descriptors() -> Iterator[None]:
 @needs_proc
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 @pytest.mark.usefixtures("many_descriptors")
+@pytest.mark.nightly
 def test_a_thousand_strangers_cost_at_most_64_kib_each(own_directory: Path, protocol: str) -> None:
     """On a fresh broker: one that has served before would hide the cost in memory it kept."""
     with ShippedBroker(own_directory, protocols=(protocol,), extra=EXTRA) as broker, ExitStack() as stack:
@@ -212,6 +213,7 @@ def test_a_thousand_strangers_cost_at_most_64_kib_each(own_directory: Path, prot
 
 
 @needs_proc
+@pytest.mark.nightly
 def test_ten_thousand_hostile_frames_leave_no_memory_behind(broker: ShippedBroker, plain: Connection) -> None:
     print(f"seed {SEED}")
     chance = random.Random(SEED)

@@ -236,6 +236,7 @@ def checked(path: Path, content: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize("what", FILES)
+@pytest.mark.nightly_variants
 def test_a_configuration_past_a_limit_ends_with_its_key(tmp_path: Path, what: str) -> None:
     limit, path = ROWS[what], tmp_path / "rivven.yaml"
     problem = checked(path, FILES[what](value_of(limit) + 1))
@@ -268,6 +269,7 @@ FOLLOWED: dict[str, Callable[[int], tuple[str, str, dict[str, Any]]]] = {
 
 
 @pytest.mark.parametrize("what", FOLLOWED)
+@pytest.mark.nightly_variants
 def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str) -> None:
     most = value_of(ROWS[what])
     section, key, content = FOLLOWED[what](most + 1)

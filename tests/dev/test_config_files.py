@@ -32,6 +32,7 @@ def test_file_passes_the_check(server: ConfiguredServer, file: str) -> None:
 
 
 @pytest.mark.parametrize("file", ["config/rivven.yaml", "config/production.yaml"])
+@pytest.mark.nightly_variants
 def test_file_starts_a_server(server: ConfiguredServer, file: str) -> None:
     refused = server.run(f"rivven server --config {file}")
     assert refused.returncode == 6

@@ -53,6 +53,7 @@ def one(rendered: list[dict[str, Any]], kind: str) -> dict[str, Any]:
 
 
 @pytest.mark.timeout(900)  # the first run compiles kustomize
+@pytest.mark.nightly
 def test_the_base_is_what_kubernetes_takes(rendered: list[dict[str, Any]]) -> None:
     for manifest in rendered:
         kubernetes_validate.validate(manifest, KUBERNETES, strict=True)

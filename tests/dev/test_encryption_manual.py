@@ -14,6 +14,8 @@ from tests.dev.runbook import Operator, blocks
 from tests.shipped.kms import ScriptedKms, environment
 from tests.shipped.on_disk import holding
 
+pytestmark = pytest.mark.nightly
+
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = DOCS / "encryption.md"
 TLS_FIRST = "Runbook: the first authority and certificates"

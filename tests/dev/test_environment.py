@@ -120,6 +120,7 @@ def runs_its_own_code(project: Path) -> bool:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.nightly
 def test_interrupted_copied_and_moved_it_is_made_right(tmp_path: Path) -> None:
     first = small_project(tmp_path / "first")
     for lines_before in (1, 2):  # while the environment is made, and while packages are installed
@@ -148,6 +149,7 @@ def test_interrupted_copied_and_moved_it_is_made_right(tmp_path: Path) -> None:
     assert prepare(third).communicate() == ("", "")
 
 
+@pytest.mark.nightly
 def test_an_environment_somebody_else_made_is_not_removed(environment: ModuleType, tmp_path: Path) -> None:
     (tmp_path / "mine").write_text("work of years")
     made = environment.Environment(str(tmp_path))
@@ -155,6 +157,7 @@ def test_an_environment_somebody_else_made_is_not_removed(environment: ModuleTyp
     assert (tmp_path / "mine").exists() and made.usable()
 
 
+@pytest.mark.nightly
 def test_the_former_distribution_leaves_an_environment(environment: ModuleType, tmp_path: Path) -> None:
     """Both bring the command `rivven`."""
     made = environment.Environment(str(tmp_path / "venv"))

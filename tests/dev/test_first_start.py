@@ -61,6 +61,7 @@ def test_pasted_line_of_kcat_works(stranger: Stranger, kcat: str) -> None:
 
 
 @pytest.mark.interop
+@pytest.mark.nightly
 def test_pasted_line_of_kafkas_tools_works(stranger: Stranger, kafka_scripts: Path) -> None:
     [line] = [line for line in pasted(stranger.broker.printed()) if line.startswith("kafka-topics.sh")]
     stranger.types("rivven topic create seen-by-tools")

@@ -17,6 +17,8 @@ from rivven.security.tls_inspection import certificate_facts
 from tests.dev.runbook import Operator
 from tests.dev.test_readme_snippets import CERTIFICATES, OPENSSL, blocks
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Any:

@@ -98,18 +98,21 @@ def test_kcat(stranger: Stranger, kcat: str) -> None:
 
 
 @pytest.mark.interop
+@pytest.mark.nightly
 def test_kafkajs(stranger: Stranger, node: NodePrograms) -> None:
     script = stranger.saves("snippet.mjs", blocks()[NODE])
     assert "hello from kafkajs" in node.run_file(script, stranger.directory).splitlines()
 
 
 @pytest.mark.interop
+@pytest.mark.nightly
 def test_java(stranger: Stranger, java: JavaPrograms) -> None:
     source = stranger.saves("Hello.java", blocks()[JAVA])
     assert "hello from Java" in java.run_file(source, stranger.directory).splitlines()
 
 
 @pytest.mark.interop
+@pytest.mark.nightly
 def test_kafka_tools(stranger: Stranger, kafka_scripts: Path) -> None:
     assert "from-tools" in stranger.types(blocks()[TOOLS], path=kafka_scripts).splitlines()
 
@@ -148,6 +151,7 @@ def test_the_admin_api(stranger: Stranger) -> None:
     assert json.loads(printed)["principal"] == "User:admin"
 
 
+@pytest.mark.nightly
 def test_encryption_at_rest(tmp_path: Path) -> None:
     """Switched on for a development server that has a topic in plain, then block by block."""
     assignment, command = blocks()[SWITCHED_ON].strip().split(" ", 1)
@@ -189,6 +193,7 @@ def test_server(tmp_path: Path) -> None:
     assert code == 0
 
 
+@pytest.mark.nightly
 def test_a_backup_put_back(tmp_path: Path) -> None:
     broker = DevBroker(tmp_path)
     with broker:

@@ -15,6 +15,8 @@ from rivven_cli.main import cli
 from tests.shipped.broker import RIVVEN
 from tests.shipped.pki import make_pki
 
+pytestmark = pytest.mark.nightly
+
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ("security.md", "authentication.md", "authorisation.md", "audit.md", "quotas.md")
 PAGE = "\n".join((DOCS / name).read_text() for name in PAGES)

@@ -17,6 +17,8 @@ import pytest
 from rivven.security import pki
 from tests.dev.runbook import Operator, blocks
 
+pytestmark = pytest.mark.nightly
+
 PAGE = Path(__file__).parents[2] / "docs" / "tls.md"
 FIRST, SERVER, AUTHORITY, REVOKE, ENDED = (
     "Runbook: the first authority and certificates",

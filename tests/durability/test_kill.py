@@ -1,7 +1,7 @@
 """kill -9 at random moments under load: every acknowledged record is there once, in order, none invented.
 
 All runs use one data directory, so each recovery stands on the ones before it; once with encryption at rest
-and once without. `RIVVEN_KILL_RUNS` sets their number, half of them for each (10 in `make test`, 200 in
+and once without. `RIVVEN_KILL_RUNS` sets their number, half of them for each (4 in `make test`, 200 in
 `make nightly`); a run's number is its seed.
 """
 
@@ -25,7 +25,7 @@ from tests.shipped.on_disk import segments
 
 pytestmark = pytest.mark.durability
 
-RUNS = max(1, int(os.environ.get("RIVVEN_KILL_RUNS", "10")) // 2)
+RUNS = max(1, int(os.environ.get("RIVVEN_KILL_RUNS", "4")) // 2)
 PRODUCERS = 2
 LOAD_SECONDS = (0.05, 1.2)  # from "hardly anything written" to a few segment rolls
 SETTINGS = {"segment.bytes": str(262_144)}  # rolls often: a kill shall meet them

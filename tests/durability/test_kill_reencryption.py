@@ -24,7 +24,7 @@ from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.on_disk import segments
 
-pytestmark = pytest.mark.durability
+pytestmark = [pytest.mark.durability, pytest.mark.nightly]
 
 RUNS = int(os.environ.get("RIVVEN_KILL_RUNS", "3"))
 RUNS_PER_TOPIC = 25  # each run reads the whole topic

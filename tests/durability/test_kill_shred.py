@@ -1,7 +1,7 @@
 """kill -9 while a topic is shredded: it never began or it comes to its end, and nothing else is lost. And
 while keys are rotated and rewrapped: nothing is lost.
 
-All runs use one data directory and key store. `RIVVEN_KILL_RUNS` sets their number (3 in `make test`); its
+All runs use one data directory and key store. `RIVVEN_KILL_RUNS` sets their number (1 in `make test`); its
 number is the seed of a run.
 """
 
@@ -29,7 +29,7 @@ from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.durability
 
-RUNS = int(os.environ.get("RIVVEN_KILL_RUNS", "3"))
+RUNS = int(os.environ.get("RIVVEN_KILL_RUNS", "1"))
 RECORDS = 50
 KEEPER = "keeper"
 KILL_SECONDS = (0.0, 0.12)  # a whole erasure takes some 40 ms, more on a busy machine

@@ -20,6 +20,8 @@ from tests.conformance.web import Web
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 
+pytestmark = pytest.mark.nightly
+
 SCHEMATHESIS = Path(sys.executable).with_name("schemathesis")
 SECONDS = min(int(os.environ.get("RIVVEN_FUZZ_SECONDS", "8")), 1_800)
 

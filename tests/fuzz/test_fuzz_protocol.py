@@ -40,6 +40,7 @@ def test_neighbours_of_the_seeds_are_clean() -> None:
     importlib.util.find_spec("atheris") is None,
     reason="atheris (coverage-guided fuzzer) has no wheel here or is not installed",
 )
+@pytest.mark.nightly
 def test_the_fuzzer_finds_nothing(tmp_path: Path) -> None:
     corpus = tmp_path / "corpus"
     corpus.mkdir()

@@ -113,6 +113,7 @@ def wait_for_port(port: int, transport: str) -> None:
 @pytest.mark.parametrize(
     ("daemon", "transport"), [(t, t) for t in ("udp", "tcp", "tls")], indirect=["daemon"]
 )
+@pytest.mark.nightly_variants
 def test_a_real_syslog_daemon_gets_every_line(daemon: Rsyslog, transport: str, tmp_path: Path) -> None:
     syslog: dict[str, object] = {
         "type": "syslog",

@@ -22,6 +22,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.nightly
+
 STEADY = ("confluent", "aiokafka")
 """They keep the connections they have; the Java load is one program after the other."""
 

@@ -323,6 +323,7 @@ def test_a_forbid_that_fails_denies(world: World) -> None:
         ({"a.cedar": '@id("x") permit(principal is Person, action, resource);'}, "unrecognized entity type"),
     ],
 )
+@pytest.mark.nightly_variants
 def test_a_start_with_broken_policies_is_refused(
     tmp_path: Path, policies: dict[str, str], reason: str
 ) -> None:

@@ -21,6 +21,8 @@ from tests.dev.test_manual import documented_commands
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 
+pytestmark = pytest.mark.nightly
+
 SECONDS_MAX = 60
 CONFORMANCE = Path(__file__).parent.parent / "conformance"
 POLICY = '@id("writers")\npermit (principal in Group::"g", action == Action::"Write", resource is Topic);\n'

@@ -86,6 +86,7 @@ def test_kafka_python(duke: Connection, reference: Reference) -> None:
         producer.close()
 
 
+@pytest.mark.nightly
 def test_java(java: JavaPrograms, duke: Connection, reference: Reference, tmp_path: Path) -> None:
     topic = reference.create_topic("open-java", 1, {})
     records = [row.to_json() for row in samples()]

@@ -140,6 +140,7 @@ def test_clients_notice_nothing_and_the_disk_tells_nothing(broker: ShippedBroker
     assert not any(secret in broker.log.read_text() for secret in service.secrets)
 
 
+@pytest.mark.nightly
 def test_an_outage_at_the_start_is_waited_for(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
@@ -155,6 +156,7 @@ def test_an_outage_at_the_start_is_waited_for(broker: ShippedBroker, service: Se
     assert len(use.read("t")) == 5
 
 
+@pytest.mark.nightly
 def test_an_outage_that_lasts_ends_the_start_with_one_line(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
@@ -171,6 +173,7 @@ def test_an_outage_that_lasts_ends_the_start_with_one_line(broker: ShippedBroker
     assert len(use.read("t")) == 5
 
 
+@pytest.mark.nightly
 def test_an_outage_while_it_runs_does_not_reach_open_topics(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
@@ -195,6 +198,7 @@ def test_a_key_that_is_not_there_ends_the_start_at_once(broker: ShippedBroker, s
     assert not (broker.data / "encryption.key").exists()
 
 
+@pytest.mark.nightly
 def test_a_topic_is_shredded_as_far_as_the_service_confirms(broker: ShippedBroker, service: Service) -> None:
     service.rotate()  # a history from before this broker
     broker.change(storage=service.section)
@@ -220,6 +224,7 @@ def test_a_topic_is_shredded_as_far_as_the_service_confirms(broker: ShippedBroke
     assert len(use.read("kept")) == 5
 
 
+@pytest.mark.nightly
 def test_a_topic_may_name_a_key_of_its_own(broker: ShippedBroker, service: Service) -> None:
     broker.change(storage=service.section)
     use = EncryptedUse(broker.start())
@@ -247,6 +252,7 @@ def denied_vault(server: TransitServer) -> None:
 @pytest.mark.parametrize(
     ("server", "deny"), [(ScriptedKms(), denied_kms), (TransitServer(), denied_vault)], ids=["kms", "vault"]
 )
+@pytest.mark.nightly
 def test_a_denial_closes_what_is_not_open_yet_and_ends_the_next_start(
     broker: ShippedBroker, tmp_path: Path, server: Any, deny: Callable[[Any], None]
 ) -> None:
@@ -273,6 +279,7 @@ def test_a_denial_closes_what_is_not_open_yet_and_ends_the_next_start(
         assert not any(secret in broker.log.read_text() for secret in (ACCESS_KEY[1], ROOT_TOKEN))
 
 
+@pytest.mark.nightly
 def test_what_a_kms_will_not_do_is_known_before_a_topic_is_shredded(
     broker: ShippedBroker, tmp_path: Path
 ) -> None:

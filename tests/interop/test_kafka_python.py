@@ -32,6 +32,8 @@ from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.nightly
+
 PARTITIONS = 6
 QUICK = {"bootstrap_timeout_ms": 2000}  # a refused login must end the test, not the suite
 

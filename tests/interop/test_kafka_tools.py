@@ -12,6 +12,8 @@ from tests.interop.programs import JavaPrograms
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.nightly
+
 TOOLS = {
     "kafka-topics": "org.apache.kafka.tools.TopicCommand",
     "kafka-configs": "kafka.admin.ConfigCommand",

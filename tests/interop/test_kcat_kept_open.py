@@ -22,6 +22,8 @@ from tests.interop.reference import Reference
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.nightly
+
 PARTITIONS = 6
 POLL_SECONDS = 0.05
 END_SECONDS_MAX = 30.0

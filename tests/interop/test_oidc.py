@@ -27,7 +27,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.pki import make_pki
 
-pytestmark = pytest.mark.timeout(480)  # the first test waits for a download and the provider's start
+# the first test waits for a download and the provider's start
+pytestmark = [pytest.mark.timeout(480), pytest.mark.nightly]
 
 PRINCIPAL = "kc-service-account-producer-app"
 TOPIC = "orders"

@@ -120,6 +120,7 @@ def test_kafka_python_client(user: Connection, reference: Reference, topic: str)
     assert reference.read(topic) == sent
 
 
+@pytest.mark.nightly
 def test_java(java: JavaPrograms, tmp_path: Path, user: Connection, topic: str) -> None:
     sent = [row.to_json() for row in samples(COUNT)]
     properties = tmp_path / "client.properties"
@@ -149,6 +150,7 @@ def test_kafka_python_is_refused(refused: Connection) -> None:
     assert WRONG not in str(caught.value)
 
 
+@pytest.mark.nightly
 def test_java_is_refused(java: JavaPrograms, tmp_path: Path, refused: Connection) -> None:
     result = java.run("fails", refused, tmp_path / "client.properties", topic="open-none")
     assert result["error"].startswith("SaslAuthenticationException")

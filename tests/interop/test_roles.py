@@ -23,6 +23,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
+from tests.conformance.web import web_of
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
@@ -203,10 +204,10 @@ def test_roles_are_refused_where_they_must_be(world: World) -> None:
 
 def test_a_changed_roles_file_is_live_within_a_second(world: World) -> None:
     account = world.user("filed")
-    question = ("--principal", "user:filed", "--action", "produce", "--resource", "topic:orders-1")
+    question = "/v1/authz/explain?principal=user:filed&action=produce&resource=topic:orders-1"
 
     def may() -> bool:
-        return bool(json.loads(world.cli("authz", "explain", *question, "-o", "json"))["allowed"])
+        return bool(web_of(world.broker).get(question).json["allowed"])
 
     assert not may()
     text = (
@@ -214,7 +215,7 @@ def test_a_changed_roles_file_is_live_within_a_second(world: World) -> None:
         "bindings:\n  writer: {users: [filed]}\n"
     )
     world.write(text)
-    assert within(LIVE_SECONDS_MAX, may) < LIVE_SECONDS_MAX + 0.7  # a question takes a process of its own
+    assert within(LIVE_SECONDS_MAX, may) < LIVE_SECONDS_MAX + 0.7  # each question makes a TLS connection
     assert world.produce(account, "orders-1") is None
     world.write(text.replace("produce", "prdouce"))
     time.sleep(LIVE_SECONDS_MAX)

@@ -207,6 +207,7 @@ def test_every_way_in_has_a_block_for_every_client_that_can() -> None:
 @pytest.mark.parametrize(
     ("block", "client"), CASES, ids=lambda value: value if isinstance(value, str) else value.section
 )
+@pytest.mark.nightly
 def test_block(
     block: Block,
     client: str,

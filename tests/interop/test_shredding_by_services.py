@@ -16,6 +16,8 @@ from tests.interop.test_encrypted_by_services import kms_section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.kms import MotoServer, ScriptedKey, ScriptedKms
 
+pytestmark = pytest.mark.nightly
+
 WAIT_SECONDS_MAX = 60.0
 
 

@@ -81,6 +81,7 @@ def test_librdkafkas_idempotent_producer_loses_and_doubles_nothing(broker: Shipp
     assert stored(broker, topic) == VALUES
 
 
+@pytest.mark.nightly
 async def test_aiokafkas_idempotent_producer_loses_and_doubles_nothing(broker: ShippedBroker) -> None:
     connection, _, topic = limited_user(broker, producer_byte_rate=RATE)
     started = time.monotonic()

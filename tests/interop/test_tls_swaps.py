@@ -22,6 +22,8 @@ from tests.shipped.authority import Authority, Issued
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.nightly
+
 SWAPS = int(os.environ.get("RIVVEN_TLS_SWAPS", "20"))
 PICKED_UP_S = 10.0
 NEWCOMER_EVERY = 10

@@ -413,6 +413,7 @@ def test_java_logs_in_with_tokenauth(
     assert refused["error"].startswith("SaslAuthenticationException")
 
 
+@pytest.mark.nightly
 def test_java_sends_a_token_as_a_bearer_with_a_login_handler_of_its_own(
     java: JavaPrograms, owner: Tokens, broker: ShippedBroker, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
@@ -447,6 +448,7 @@ class JavaBearer:
         return path
 
 
+@pytest.mark.nightly
 def test_kafkas_own_tool_manages_the_same_tokens(
     java: JavaPrograms, owner: Tokens, broker: ShippedBroker, topic: str, tmp_path: Path
 ) -> None:
