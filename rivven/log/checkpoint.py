@@ -356,6 +356,18 @@ class DurableEnds:
         _end.pack_into(self._image, slot + _END_AT, durable_end)
         self._seal(slot)
 
+    def lower(self, key: PartitionKey, durable_end: int) -> Job:
+        """Lower an end. The job, for the commit thread, makes that durable or raises OSError."""
+        self.rise(key, durable_end)
+        slot = self._slots[_name_of(key)]
+        entry = bytes(self._image[slot : slot + END_ENTRY_BYTES])
+
+        def job() -> None:
+            self._write_whole(entry, slot)
+            self._file.sync()
+
+        return job
+
     def remove(self, key: PartitionKey) -> None:
         """The partition is deleted."""
         self._free_slot(_name_of(key))
@@ -391,12 +403,15 @@ class DurableEnds:
     def _write(self, content: bytes, position: int) -> None:
         """On the commit thread. A failure leaves older, true notes, so it fails nothing else."""
         try:
-            written = 0
-            while written < len(content):
-                written += self._file.write((memoryview(content)[written:],), position + written)
+            self._write_whole(content, position)
         except OSError as error:
             self._refused = True
             _log.warning("%s: durable ends are not noted, which the next round does: %s", self._path, error)
+
+    def _write_whole(self, content: bytes, position: int) -> None:
+        written = 0
+        while written < len(content):
+            written += self._file.write((memoryview(content)[written:],), position + written)
 
     def _sync_due(self) -> None:
         self._timer = None

@@ -1,4 +1,4 @@
-"""What recovery cuts off a log is kept whole beside it: `cut-<number>-<offset>-<position>.bin`.
+"""What recovery or a truncation cuts off a log is kept beside it: `cut-<number>-<offset>-<position>.bin`.
 
 Such a file holds what a segment had from a position on, behind the header of a sealed one, without which
 nobody could open it. It goes with the topic, or when an operator says so. Nothing reads it but people.

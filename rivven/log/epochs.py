@@ -67,6 +67,13 @@ class LeaderEpochs:
             self._starts.pop()
             self._epochs.pop()
 
+    def continued(self, epoch: int, log_end_offset: int) -> LeaderEpochs:
+        """The epochs below the log's end, followed by `epoch`. Raises ValueError when that goes back."""
+        if epoch < 0:
+            raise ValueError(f"leader epoch {epoch} is negative")
+        written = [entry for entry in self.entries if entry[1] < log_end_offset]
+        return LeaderEpochs([*written, (epoch, log_end_offset)])
+
     def epoch_for(self, offset: int) -> int:
         """The epoch a batch at `offset` carries (the first one for offsets before it)."""
         return self._epochs[max(0, bisect_right(self._starts, offset) - 1)]

@@ -46,7 +46,13 @@ class PartitionLog(LogStore):
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
         """The part that may be compacted, if any. It rolls when max.compaction.lag.ms asks for that."""
-        if self.deleted or not self.online or not self.config.compacted or self.size_bytes == 0:
+        if (
+            self.deleted
+            or not self.online
+            or self.truncating
+            or not self.config.compacted
+            or self.size_bytes == 0
+        ):
             return None
         loaded = self.usable()
         active = loaded.active

@@ -62,7 +62,8 @@ class PartitionNotes:
     gaps_noted_from: int = 0
     """Gaps below were left by compactions that noted nothing."""
     reaches: Mapping[int, int] = field(default_factory=dict)
-    """By the base offset of a compacted segment, the offset after the last one it stands for."""
+    """By the base offset of a compacted segment, the offset after the last one it stands for. A segment
+    that a follower wrote with gaps has its own base offset here: it explains no gap behind its last batch."""
     given_up: tuple[GivenUp, ...] = ()
 
     def with_reach(self, base_offset: int, end_offset: int) -> PartitionNotes:
@@ -72,14 +73,23 @@ class PartitionNotes:
         } | {base_offset: end_offset}
         return dataclasses.replace(self, reaches=reaches)
 
-    def starting_at(self, log_start_offset: int) -> PartitionNotes:
-        """The log starts here; nothing is told of what is before."""
+    def starting_at(self, log_start_offset: int, first_segment: int = 0) -> PartitionNotes:
+        """Forget what lies before the new start. A follower's gaps stay noted from `first_segment` on."""
         return dataclasses.replace(
             self,
             log_start_offset=log_start_offset,
-            reaches={base: end for base, end in self.reaches.items() if end > log_start_offset},
+            reaches={
+                base: end
+                for base, end in self.reaches.items()
+                if end > log_start_offset or base == end >= first_segment
+            },
             given_up=tuple(part for part in self.given_up if part.next_offset > log_start_offset),
         )
+
+    def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:
+        """The notes of a log that may have been truncated: they must not explain a gap in what comes next."""
+        reaches = {base: end if base < active_base else base for base, end in self.reaches.items()}
+        return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
     def without(self, rewritten: Iterable[int]) -> PartitionNotes:
         """The files of these segments are others now, made of what could be read."""

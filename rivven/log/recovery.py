@@ -16,8 +16,8 @@ import contextlib
 import logging
 from struct import Struct
 
-from rivven.log import plain_history
-from rivven.log.cut_files import keep_segment, keep_tail, kept_bytes
+from rivven.log import partition_notes, plain_history
+from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import File, FileCache, FileRef, Files
@@ -74,8 +74,8 @@ class _Recovery:
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
         self._check_beginning(segments)
         new = any(segment.base_offset >= self._point and segment.written_position for segment in segments)
-        if new and not self._plan.synced:
-            # Names first: a segment that is believed below must not vanish with the next crash.
+        if (new or cut_names(self._names)) and not self._plan.synced:
+            # The next crash must not take a segment that is believed, or bring back one that was cut.
             self._files.sync_directory(self._directory)
         kept, log_end = self._scan_tail(segments)
         log_end = self._notes.past_given_up(log_end)
@@ -89,7 +89,7 @@ class _Recovery:
             self._remove(kept)
             kept, log_end = [], log_start
         add_active_segment(kept, self._plan, self._notes, log_end)
-        epochs = self._load_epochs(kept) if self._risen is None else self._risen
+        epochs = self._finish_truncation(kept, log_end)
         producers = restore_producers(
             self._files, self._cache, self._plan, kept, self._names, log_end, clean=False
         )
@@ -106,6 +106,18 @@ class _Recovery:
             never_plain=plain_history.MARK_NAME in self._names,
             noted=self._noted,
         )
+
+    def _finish_truncation(self, kept: list[Segment], log_end: int) -> LeaderEpochs:
+        """Durably drop what notes and epochs say about offsets behind the end, and return the epochs."""
+        notes = self._notes.ending_at(kept[-1].base_offset, log_end)
+        if notes != self._notes and self._noted:
+            partition_notes.save(self._files, self._directory, notes)
+        self._notes = notes
+        epochs = self._load_epochs(kept) if self._risen is None else self._risen
+        if epochs.entries[-1][1] > log_end:
+            epochs = epochs.continued(epochs.current, log_end)
+            save_epochs(self._files, self._directory, epochs)
+        return epochs
 
     def _is_new(self) -> bool:
         """Whether nothing was ever written to the partition."""

@@ -40,7 +40,7 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
 
 async def delete_expired(log: PartitionLog, now_ms: int) -> int:
     """Delete whole segments by age and size, forget expired producers, and return the bytes freed."""
-    if log.deleted or not log.online or _surely_nothing(log, now_ms):
+    if log.deleted or not log.online or log.truncating or _surely_nothing(log, now_ms):
         return 0
     loaded = log.usable()
     expired = loaded.producers.expire(now_ms - log.context.limits.producer_expiration_ms)
@@ -48,7 +48,7 @@ async def delete_expired(log: PartitionLog, now_ms: int) -> int:
     start = log.log_start_offset
     if log.config.deletes and not loaded.replacing:
         await _learn_timestamps(log, loaded)
-        if not log.deleted and log.online:
+        if not log.deleted and log.online and log.usable() is loaded:
             start = max(start, _new_start(log, loaded, now_ms))
     log.advance_start(start)
     if log.log_start_offset > loaded.saved_start or not loaded.notes_saved:
@@ -85,7 +85,8 @@ async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
     except OSError as error:
         context.log_error(f"{log!r}: {error}")
     except BatchDamaged as damage:
-        log.take_offline(f"{log.path}, {damage}")
+        if not any(segment.retired for segment in unknown):
+            log.take_offline(f"{log.path}, {damage}")
     for segment in unknown:
         context.index_memory.touch(segment)
 

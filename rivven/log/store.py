@@ -28,6 +28,7 @@ from rivven.log.compaction import ClosedSegment
 from rivven.log.compaction_swap import PreparedSegment
 from rivven.log.context import LogContext
 from rivven.log.descriptors import is_shortage
+from rivven.log.epoch_file import save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, File, Files, PatientFiles
 from rivven.log.hot_tail import HotTail
@@ -194,6 +195,7 @@ class LogStore:
         "progress_listener",
         "size_bytes",
         "topic_id",
+        "truncating",
         "written_end",
     )
 
@@ -213,12 +215,13 @@ class LogStore:
         """Largest timestamp in the oldest segment when nothing is loaded; -1 unknown."""
         self.offline_reason: str | None = None
         self.deleted = False
+        self.truncating = False
         self.progress_listener: Callable[[LogStore], None] | None = None
         """Called on the loop whenever the acknowledgeable end or the log start moved, or the log went
         offline."""
         self.failure_listener: Callable[[LogStore, int, RivvenError], None] | None = None
-        """Called on the loop when appends that had returned could not be written: nothing from this offset
-        on happened, the log ends there again and stays online. Whoever waits for more waits in vain."""
+        """Called on the loop when appends that had returned could not be written, or were truncated. The
+        log ends at this offset again and stays online."""
         self.hot_tail: HotTail | None = None
         """The newest batches of sealed segments; the writer makes it."""
         self.loaded: LoadedLog | None = None
@@ -378,8 +381,9 @@ class LogStore:
 
     def usable(self) -> LoadedLog:
         """The open log; raises KAFKA_STORAGE_ERROR when it is offline or cannot be opened."""
-        if self.offline_reason is not None or self.deleted:
+        if self.offline_reason is not None or self.deleted or self.truncating:
             self.check_usable()
+            raise StorageFailed("the log of this partition is being truncated")
         loaded = self.loaded
         if loaded is None:
             self._open_clean()
@@ -453,6 +457,19 @@ class LogStore:
         await self.save_file(partial(partition_notes.save, notes=notes), "write notes")
         loaded.notes_saved = loaded.notes_saved or notes is loaded.notes
 
+    async def change_epochs(self, loaded: LoadedLog, epochs: LeaderEpochs) -> None:
+        """Make these epochs durable and then use them. Raises KAFKA_STORAGE_ERROR."""
+        try:
+            if epochs.current < self.leader_epoch:
+                # A start believes the higher epoch of checkpoint and file, so the checkpoint goes first.
+                self.leader_epoch = epochs.current
+                await self.context.checkpoints.save(self)
+                self.check_usable()
+            await self.save_file(partial(save_epochs, epochs=epochs), "write leader epochs")
+            loaded.epochs = epochs
+        finally:
+            self.leader_epoch = loaded.epochs.current
+
     # -- removing segments -----------------------------------------------------------------------------------
 
     def advance_start(self, offset: int) -> None:
@@ -467,7 +484,7 @@ class LogStore:
         await self.context.checkpoints.save(self)
         loaded, start = self.usable(), self.log_start_offset
         if not loaded.notes_saved or loaded.notes.log_start_offset < start:
-            await self.change_notes(loaded, loaded.notes.starting_at(start))
+            await self.change_notes(loaded, loaded.notes.starting_at(start, loaded.segments[0].base_offset))
         self.check_usable()
 
     def remove_below_start(self) -> int:
@@ -545,6 +562,8 @@ class LogStore:
         replaced = _segments_with(loaded, old, prepared)
         if not replaced or loaded.replacing:
             return False
+        if not self.context.files.exists(prepared.path):
+            return False  # a truncation has reopened the log, which removes unfinished copies
         loaded.replacing = True
         return await self.context.to_its_end(self._replace(loaded, replaced, prepared))
 

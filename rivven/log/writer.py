@@ -1,4 +1,4 @@
-"""Writing one partition's log: appending batches, rolling segments and committing them.
+"""Writing one partition's log: appending as leader or follower, rolling, committing and truncating.
 
 A batch gets its place at once. It is written on the event loop unless it is large, the disk is slow, or its
 file is being synced (such a write has stalled for 126 ms). Then it waits in the `WriteQueue`. A write that
@@ -18,18 +18,19 @@ from functools import partial
 from typing import NamedTuple
 
 from rivven.config.settings import LONG_MAX
-from rivven.errors import StorageFailed
+from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log import (
     plain_history,
 )
 from rivven.log.committer import NOTHING, SyncPlan
 from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
-from rivven.log.files import VECTORS_MAX, Buffer, File, FileCache
+from rivven.log.files import VECTORS_MAX, Buffer, File, FileCache, PatientFiles
 from rivven.log.frame_buffers import FrameBuffers
 from rivven.log.hot_tail import HotTail
 from rivven.log.index import SegmentIndex
 from rivven.log.producer_snapshots import encode_snapshot, save_snapshot
 from rivven.log.producers import ProducerEntry
+from rivven.log.scanning import BatchDamaged
 from rivven.log.sealing import (
     FRAME_CLEAR_BYTES,
     FRAME_OVERHEAD_BYTES,
@@ -44,8 +45,16 @@ from rivven.log.sealing import (
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
 from rivven.log.segment_index import index_paths, save_index
 from rivven.log.store import FullSegment, LoadedLog, LogStore
-from rivven.log.threads import Cancellable
-from rivven.records.batch import BatchHeader, patch_log_append_time, patch_offset_and_epoch
+from rivven.log.threads import Cancellable, on_worker
+from rivven.log.truncation import Cut, cut_and_reopen, find_cut
+from rivven.records.batch import (
+    BatchHeader,
+    CorruptBatch,
+    crc_matches,
+    iterate_batches,
+    patch_log_append_time,
+    patch_offset_and_epoch,
+)
 
 _log = logging.getLogger("rivven.log")
 
@@ -202,6 +211,135 @@ class LogWriter:
         """Stop the timer of flush.ms, because the log is deleted."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
+
+    # -- following a leader ----------------------------------------------------------------------------------
+
+    async def append_replica(self, batches: memoryview, fetch_offset: int, now_ms: int) -> None:
+        """Append the whole batches that a leader sent for `fetch_offset`, without changing a byte of them.
+
+        Offsets may have gaps, because the leader may have compacted. The caller waits for one call of this
+        or of `truncate_to` before the next. Raises OFFSET_OUT_OF_RANGE when the batches do not continue
+        this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the refused one may stay.
+        """
+        end = fetch_offset
+        for position, header in iterate_batches(batches):
+            if not crc_matches(batches, position, header):
+                raise CorruptBatch("the CRC-32C of a replicated batch does not match")
+            if not end <= header.base_offset <= header.last_offset <= end + RELATIVE_OFFSET_MAX:
+                raise OffsetOutOfRange(f"a batch at offset {header.base_offset} cannot follow offset {end}")
+            if not self._context.accepting:
+                self._context.check_room(self._store.path, internal=False)
+            if header.leader_epoch != self._ending_at(end).epochs.current:
+                await self._begin_epoch(header.leader_epoch, end)
+            if header.base_offset > end:
+                await self._allow_gap(header, end, now_ms)
+            batch = batches[position : position + header.size_bytes]
+            stamped = header.max_timestamp if header.log_append_time else -1
+            self._place(self._ending_at(end), batch, header, header.base_offset, stamped, now_ms)
+            end = header.last_offset + 1
+
+    def _ending_at(self, offset: int) -> LoadedLog:
+        """Check the log's end. A failed write moves it back, and that must not be taken for a gap."""
+        loaded = self._store.usable()
+        if self._store.log_end_offset != offset:
+            raise OffsetOutOfRange(f"the log ends at offset {self._store.log_end_offset}, not at {offset}")
+        return loaded
+
+    async def _begin_epoch(self, epoch: int, end: int) -> None:
+        """Make an epoch durable after all batches before it, and before its own first batch."""
+        await self.flush()
+        loaded = self._ending_at(end)
+        try:
+            epochs = loaded.epochs.continued(epoch, end)
+        except ValueError as error:
+            raise CorruptBatch(str(error)) from None
+        await self._context.to_its_end(self._store.change_epochs(loaded, epochs))
+
+    async def _allow_gap(self, header: BatchHeader, end: int, now_ms: int) -> None:
+        """Note durably that the batch's segment has gaps, or recovery would take them for damage."""
+        store = self._store
+        while True:  # the active segment may change while the note is written
+            loaded = self._ending_at(end)
+            size = header.size_bytes + (FRAME_OVERHEAD_BYTES if store.config.encryption_enabled else 0)
+            continues = self._continues(loaded.active, size, header.last_offset, now_ms)
+            base = loaded.active.base_offset if continues else end
+            if loaded.notes_saved and base in loaded.notes.reaches:
+                return
+            await store.change_notes(loaded, loaded.notes.with_reach(base, base))
+
+    async def truncate_to(self, offset: int) -> int:
+        """Durably remove every batch that reaches `offset`, and return the new log end.
+
+        The bytes are kept beside the log, as recovery keeps them. Appends and reads are refused meanwhile.
+        Raises OFFSET_OUT_OF_RANGE below the log start, and KAFKA_STORAGE_ERROR. A cut below the high
+        watermark is refused and takes the log offline, because replicas then disagree on committed records.
+        """
+        return await self._context.to_its_end(self._truncate(offset))
+
+    async def _truncate(self, offset: int) -> int:
+        store, context = self._store, self._context
+        loaded = store.usable()
+        if offset >= store.log_end_offset:
+            return store.log_end_offset
+        if loaded.replacing:
+            raise StorageFailed("the log of this partition is being rewritten")
+        store.truncating = True
+        try:
+            await self.flush()
+            if offset < store.log_end_offset:  # a failed write may have shortened the log
+                tail = loaded.segments[loaded.number_of(offset) :]
+                search = partial(find_cut, context.cache, tail[0], offset)
+                try:
+                    cut = await on_worker(context.threads, context.readers, search)
+                except (BatchDamaged, OSError) as error:
+                    raise StorageFailed(f"{tail[0].data.path}: {error}") from error
+                self._check_cut(loaded, min(offset, cut.end_offset))
+                await self._cut(loaded, tail, cut)
+        finally:
+            store.truncating = False
+        if store.failure_listener is not None:
+            store.failure_listener(store, store.log_end_offset, StorageFailed("the log was truncated"))
+        if isinstance(store.usable().active.sealed, SegmentHeader):
+            # A new segment has a new data key. Under the old one, a frame that was cut would still open at
+            # its position, and the count of nonces that the key has used is no longer known.
+            store.usable().active.seals = SEALS_MAX
+            self.roll(context.clock.now_ms())
+            await context.checkpoints.save(store)  # its commit round also syncs the new file
+            store.check_usable()
+        return store.log_end_offset
+
+    def _check_cut(self, loaded: LoadedLog, end: int) -> None:
+        store = self._store
+        if end < store.log_start_offset:
+            raise OffsetOutOfRange(f"offset {end} is below the log start {store.log_start_offset}")
+        if end < store.high_watermark():
+            store.take_offline(f"a cut at offset {end} is below the high watermark {store.high_watermark()}")
+        elif any(part.next_offset >= end for part in loaded.notes.given_up):
+            store.take_offline(f"a cut at offset {end} reaches records that were given up")
+        store.check_usable()
+
+    async def _cut(self, loaded: LoadedLog, tail: list[Segment], cut: Cut) -> None:
+        """Lower both records of the durable end before cutting, or a crash would look like a loss."""
+        store, context = self._store, self._context
+        store.log_end_offset = store.written_end = store.durable_end = self._sync_target = cut.end_offset
+        try:
+            lower = context.durable_ends.lower(store.key, cut.end_offset)
+            await on_worker(context.threads, context.committer.worker, lower)
+            await context.checkpoints.save(store)
+            store.check_usable()
+            plan = store.open_plan(store.checkpoint_entry)
+            store.drop_decrypted()
+            store.forget(loaded, loaded.segments)
+            files = PatientFiles(context.files, context.cache)
+            job = partial(cut_and_reopen, files, context.cache, plan, tail, cut)
+            opened = await on_worker(context.threads, context.janitor, job)
+        except (OSError, StorageFailed) as error:
+            store.take_offline(f"the cut at offset {cut.end_offset} failed: {error}")
+            raise StorageFailed("the log of this partition is offline") from error
+        store.check_usable()
+        store.adopt(opened)
+        context.checkpoints.note(store)
+        _log.warning("%s: cut back to offset %d; the rest is kept beside the log", store.path, cut.end_offset)
 
     # -- rolling ---------------------------------------------------------------------------------------------
 

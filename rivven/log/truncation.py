@@ -1,0 +1,59 @@
+"""The work on files when a log is cut back to an offset (`writer.LogWriter.truncate_to`). It blocks.
+
+Segments go from the newest to the oldest, each durably, so a crash at any moment leaves a beginning of the
+old log. Recovery then corrects epochs, producers, indexes and notes, with or without a crash in between.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from rivven.log.cut_files import keep_segment, keep_tail
+from rivven.log.files import FileCache, Files
+from rivven.log.partition_files import Opened, OpenPlan
+from rivven.log.recovery import recover
+from rivven.log.segment import Segment
+from rivven.log.segment_index import companions
+from rivven.log.segment_kind import headers_from
+
+
+class Cut(NamedTuple):
+    """The size of a segment's file after the cut, and the offset at which the log then ends."""
+
+    position: int
+    end_offset: int
+
+
+def find_cut(cache: FileCache, segment: Segment, offset: int) -> Cut:
+    """Find the end of the last batch that lies wholly below `offset`. Raises BatchDamaged and OSError."""
+    cut = Cut(0, segment.base_offset)
+    for position, header in headers_from(cache, segment):
+        if header.last_offset >= offset:
+            break
+        cut = Cut(position + header.size_bytes + segment.overhead, header.last_offset + 1)
+    return cut
+
+
+def cut_and_reopen(files: Files, cache: FileCache, plan: OpenPlan, tail: list[Segment], cut: Cut) -> Opened:
+    """Cut the first segment of `tail` and take away the others. Their bytes are kept beside the log.
+
+    Raises OSError and PartitionDamaged.
+    """
+    directory, first = plan.directory, tail[0]
+    names = files.list(directory)
+    for segment in reversed(tail):
+        for path in filter(files.exists, companions(segment)):
+            files.remove(path)
+        if segment is not first and files.exists(segment.data.path):
+            if segment.written_position:
+                keep_segment(files, directory, names, segment.data.path, segment.base_offset)
+            else:
+                files.remove(segment.data.path)
+        files.sync_directory(directory)
+    # The file stays even when it becomes empty, because its name then says where the log ends.
+    file = files.open(first.data.path, "write")
+    header_bytes = first.start if cut.position else 0
+    keep_tail(files, directory, names, file, first.base_offset, cut.position, header_bytes)
+    file.truncate(cut.position)
+    file.sync()
+    return recover(files, cache, plan)

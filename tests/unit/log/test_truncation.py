@@ -1,0 +1,104 @@
+"""What a follower's log refuses, and what a truncation leaves. Crashes are the simulation's."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import OffsetOutOfRange, StorageFailed
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.retention import delete_expired, delete_records_before
+from rivven.records.batch import CorruptBatch, patch_offset_and_epoch
+from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.log.harness import NOW, Broker, batch_of, broker
+
+
+def replicated(offset: int, epoch: int) -> memoryview:
+    batch = batch_of(b"value")
+    patch_offset_and_epoch(batch, offset, epoch)
+    return batch
+
+
+def fill(b: Broker, high_watermark: int) -> None:
+    b.commit(*(batch_of(b"a", b"b") for _ in range(4)))
+    b.log.high_watermark = lambda: high_watermark
+
+
+def test_batches_that_do_not_continue_the_log_are_refused() -> None:
+    damaged = replicated(1, 5)
+    damaged[-1] ^= 1
+    with broker() as b:
+        b.run(b.log.writer.append_replica(replicated(0, 5), 0, NOW))
+        for batch, fetch_offset, error in (
+            (replicated(0, 5), 1, OffsetOutOfRange),
+            (replicated(2, 5), 2, OffsetOutOfRange),
+            (replicated(2**32, 5), 1, OffsetOutOfRange),
+            (replicated(1, 4), 1, CorruptBatch),
+            (damaged, 1, CorruptBatch),
+        ):
+            with pytest.raises(error):
+                b.run(b.log.writer.append_replica(batch, fetch_offset, NOW))
+            assert (b.log.log_end_offset, b.log.leader_epoch) == (1, 5)
+
+
+def test_a_cut_below_the_high_watermark_takes_the_log_offline_and_cuts_nothing() -> None:
+    with broker() as b:
+        fill(b, 4)
+        with pytest.raises(StorageFailed):
+            b.run(b.log.writer.truncate_to(3))
+        assert "below the high watermark 4" in str(b.log.offline_reason)
+    with broker(b.files) as b:
+        assert len(b.read_all()) == 4
+
+
+def test_what_is_cut_is_kept_and_nothing_is_appended_meanwhile() -> None:
+    with broker(config=TopicConfig(segment_bytes=200)) as b:
+        fill(b, 0)
+        size, told = b.log.size_bytes, []
+        b.log.failure_listener = lambda log, offset, error: told.append(offset)
+        cutting = b.loop.create_task(b.log.writer.truncate_to(3))
+        b.run(asyncio.sleep(0))
+        with pytest.raises(StorageFailed, match="being truncated"):
+            b.append(batch_of(b"c"))
+        assert b.run(asyncio.wait_for(cutting, None)) == 2
+        assert (b.log.size_bytes, b.log.disk_bytes, told) == (size // 4, size, [2])
+        assert b.append(batch_of(b"c")).base_offset == 2
+
+
+def test_a_sealed_log_continues_under_a_new_data_key_even_after_a_restart() -> None:
+    config, keys = TopicConfig(encryption_enabled=True), StaticSegmentKeys(1)
+    with broker(config=config, keys=keys) as b:
+        fill(b, 0)
+        before = b.log.usable().active.sealed
+        b.run(b.log.writer.truncate_to(4))
+        assert b.log.context.hot_memory.used_bytes == 0
+    with broker(b.files, config, keys=keys) as b:
+        b.commit(batch_of(b"c"))
+        assert b.log.usable().active.sealed.wrapped_key != before.wrapped_key
+        assert len(b.read_all()) == 3
+
+
+def test_notes_explain_no_gap_behind_a_cut() -> None:
+    notes = PartitionNotes(reaches={0: 10, 10: 30}).ending_at(10, 15)
+    assert notes.explains(0, 5, 10) and notes.may_skip(10, 11, 13)
+    assert not notes.explains(10, 15, 20)
+
+
+def test_the_gaps_of_a_follower_stay_noted_as_long_as_their_segment_is_there() -> None:
+    notes = PartitionNotes(reaches={0: 0, 4: 4, 8: 8})
+    assert notes.starting_at(9, first_segment=4).reaches == {4: 4, 8: 8}
+
+
+def test_nothing_at_or_above_the_high_watermark_is_deleted_or_rewritten() -> None:
+    with broker(config=TopicConfig(segment_bytes=100, retention_ms=1)) as b:
+        fill(b, 4)
+        b.run(b.log.context.checkpoints.save(b.log))
+        assert [segment.end_offset for segment in b.log.closed_segments()] == [2, 4]
+        with pytest.raises(OffsetOutOfRange):
+            b.run(delete_records_before(b.log, 5))
+        b.run(delete_expired(b.log, NOW + 1000))
+        assert b.log.log_start_offset == 4
+        with pytest.raises(OffsetOutOfRange):
+            b.run(b.log.writer.truncate_to(2))
