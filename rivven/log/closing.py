@@ -30,7 +30,6 @@ async def close_cleanly(
     context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str
 ) -> None:
     """Make everything durable and leave the mark; without it when anything could not be saved."""
-    clean = True
     for log in logs:
         try:
             if log.loaded is not None and log.online:

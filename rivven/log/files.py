@@ -8,16 +8,17 @@ descriptors. When the process runs out of them, cached files are closed and the 
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import mmap
 import os
+import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal, Protocol, TypeVar
 
-from rivven.log.allocation import load_fallocate
 from rivven.log.descriptors import is_shortage, patiently
 from rivven.log.syncfs import load_syncfs
 
@@ -143,6 +144,26 @@ class Files(Protocol):
         ...
 
 
+def load_fallocate() -> Callable[[int, int, int], None] | None:
+    """Linux' fallocate(2) with FALLOC_FL_KEEP_SIZE, which Python does not offer; None on other systems."""
+    if sys.platform != "linux":
+        return None
+    library = ctypes.CDLL(None, use_errno=True)
+    found = getattr(library, "fallocate64", None) or getattr(library, "fallocate", None)
+    if found is None:
+        return None
+    found.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+
+    def fallocate(fd: int, position: int, size: int) -> None:
+        while found(fd, _KEEP_SIZE, position, size) != 0:
+            code = ctypes.get_errno()
+            if code != errno.EINTR:
+                raise OSError(code, os.strerror(code))
+
+    return fallocate
+
+
+_KEEP_SIZE = 1
 _NOWAIT = getattr(os, "RWF_NOWAIT", 0) if hasattr(os, "preadv") else 0
 _FULLFSYNC = getattr(fcntl, "F_FULLFSYNC", None)
 _FALLOCATE = load_fallocate()

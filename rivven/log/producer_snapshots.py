@@ -7,12 +7,12 @@ is missing since the newest good one is rebuilt from the batches.
 from __future__ import annotations
 
 import logging
-from typing import Protocol
 
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
+from rivven.log.partition_files import OpenPlan
 from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment, base_offset_of, segment_path
@@ -24,21 +24,10 @@ SNAPSHOTS_KEPT = 2
 _log = logging.getLogger("rivven.log")
 
 
-class SnapshotPlan(Protocol):
-    """What of an OpenPlan is needed here."""
-
-    @property
-    def directory(self) -> str: ...
-    @property
-    def producers_max(self) -> int: ...
-    @property
-    def now_ms(self) -> int: ...
-
-
 def restore_producers(
     files: Files,
     cache: FileCache,
-    plan: SnapshotPlan,
+    plan: OpenPlan,
     segments: list[Segment],
     names: list[str],
     log_end: int,

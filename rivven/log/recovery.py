@@ -1,4 +1,4 @@
-"""Opening a partition's directory after the process or the machine went down: what is believed, refused, cut.
+"""Opening a partition's directory after a clean shutdown (`open_clean`) or after a crash (`recover`).
 
 Below the durable end, which is noted with every commit round, every byte was synced and possibly
 acknowledged: what is damaged or missing there is refused, with file and position, and takes this partition
@@ -29,13 +29,14 @@ from rivven.log.partition_files import (
     add_active_segment,
     find_segments,
     finish_pending,
+    load_active,
     notes_of,
 )
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
 from rivven.log.scanning import BatchDamaged, next_whole, scan
 from rivven.log.sealing import SEGMENT_HEADER_BYTES
-from rivven.log.segment import Segment
+from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import index_paths, save_index
 from rivven.log.segment_kind import PlainRefused, SegmentRefused, headers_from, learn
 
@@ -43,6 +44,35 @@ NOT_INDEXED = -1
 _index_entry = Struct(">II")
 
 _log = logging.getLogger("rivven.log")
+
+
+def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
+    """Compare sizes and scan nothing, which is quick enough for the loop. Raises as `recover` does."""
+    saved, directory = plan.saved, plan.directory
+    names = finish_pending(files, directory)
+    notes, noted = notes_of(files, plan, names)
+    size = sum(files.size(f"{directory}/{name}") for name in names if base_offset_of(name) is not None)
+    segments = find_segments(files, plan, names, saved.log_start_offset, notes)
+    # What an operator gave up since is still in the files, and counted then.
+    if saved.size_bytes not in (size, sum(segment.written_position for segment in segments)):
+        reason = f"holds {size} bytes, {saved.size_bytes} at the last shutdown"
+        raise PartitionDamaged(directory, 0, reason)
+    log_end = notes.past_given_up(saved.log_end_offset)
+    epochs = load_epochs(files, cache, directory, segments, saved.leader_epoch)
+    add_active_segment(segments, plan, notes, log_end)
+    load_active(files, cache, segments[-1], plan)
+    producers = restore_producers(files, cache, plan, segments, names, log_end, clean=True)
+    return Opened(
+        segments,
+        producers,
+        epochs,
+        saved.log_start_offset,
+        log_end,
+        notes,
+        kept_bytes=kept_bytes(files, directory, names),
+        never_plain=plain_history.MARK_NAME in names,
+        noted=noted,
+    )
 
 
 def recover(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:

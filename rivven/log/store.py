@@ -23,7 +23,6 @@ from rivven.log import (
     plain_history,
 )
 from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted, PartitionKey
-from rivven.log.clean_opening import open_clean
 from rivven.log.compaction import ClosedSegment
 from rivven.log.compaction_swap import PreparedSegment
 from rivven.log.context import LogContext
@@ -35,6 +34,7 @@ from rivven.log.hot_tail import HotTail
 from rivven.log.partition_files import Opened, OpenPlan
 from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
+from rivven.log.recovery import open_clean
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, DirtyFiles, Segment
 from rivven.log.segment_index import companions

@@ -20,7 +20,7 @@ from rivven.log.files import Buffer
 from rivven.log.sealing import Sealer, SegmentHeader
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
-from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker
+from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker, noted_up_to
 
 SEALED = TopicConfig(encryption_enabled=True, segment_bytes=1000)
 
@@ -90,6 +90,7 @@ def _truncate(files: CrashFiles, seed: int) -> None:
         files.put(path, content[: random.Random(seed).randint(0, len(content))])
     if files.exists(f"{ROOT}/log-checkpoint"):
         files.remove(f"{ROOT}/log-checkpoint")
+    noted_up_to(files, 0)
 
 
 @given(
