@@ -1,7 +1,7 @@
-"""The one thread that is told by the system when something changes in watched directories. A driver.
+"""One thread that receives the system's events for all watched directories and wakes their listeners.
 
-It wakes whoever listens to a directory and says nothing of what has changed. It must not touch a directory of
-its own accord: only those that whoever listens has just found to be there, on a file system that answers.
+It does not say what changed. It watches only directories that a listener has just found on a local file
+system, because watchfiles holds the interpreter's lock while it adds one, and a network mount may hang.
 """
 
 from __future__ import annotations
@@ -12,32 +12,27 @@ import contextlib
 import logging
 import os
 import threading
-from types import TracebackType
-from typing import TYPE_CHECKING
+from types import SimpleNamespace
 
 from rivven.file_places import Directory
 
-if TYPE_CHECKING:
-    from watchfiles._rust_notify import RustNotify
-
 START_S = 2.0
-"""From the first listener to the first event: until then files are polled, and the start of the broker has
-nothing to import."""
+"""Files are polled for this long at first, so that the start of the broker need not import watchfiles."""
 
 RETRY_S = 60.0
-"""Between two tries while events cannot be had, as where `fs.inotify.max_user_instances` is used up."""
+"""The pause after events have failed, for example because `fs.inotify.max_user_instances` is used up."""
 
 PAUSE_S = 0.25
-"""Between two changes of what is listened to, however fast directories come and go."""
+"""The pause before another set of directories is watched. Files are polled meanwhile."""
 
 STEP_MS = 50
-"""How often the thread asks for events that have come, and for how long none may come before it tells."""
+"""How often the thread collects events, and how long it must be quiet before they are reported."""
 
 DEBOUNCE_MS = 100
-"""What goes on for longer is told of before its end."""
+"""Events that keep coming are reported after this time."""
 
 END_S = 1.0
-"""The end of the process waits so long for the thread, which may not be in native code when Python goes."""
+"""How long the process waits for the thread, which must have left native code before Python exits."""
 
 _log = logging.getLogger("rivven.files")
 
@@ -56,22 +51,22 @@ class FileEvents:
         self._listeners: set[Listener] = set()
         self._told: frozenset[Directory] = frozenset()
         self._changed = threading.Event()
-        """What is listened to is another than what the thread knows, or the thread is to end."""
+        """Set when the wanted directories have changed, or when the thread must end."""
         self._ending = threading.Event()
         self._thread: threading.Thread | None = None
         self._at_exit = False
         self._failing = False
 
     def listener(self) -> Listener:
-        """An ear in the running loop, deaf as yet; close it by leaving its context."""
+        """A listener for the running loop, without directories yet. Use it as a context manager."""
         return Listener(self)
 
     def told(self, directories: frozenset[Directory]) -> bool:
-        """Whether changes in all of these would be told of, now."""
+        """Whether all of these directories are being watched now."""
         return bool(directories) and directories <= self._told
 
     def listen(self, listener: Listener) -> None:
-        """Have the thread know what the listener wants now."""
+        """Tell the thread that the directories of this listener have changed."""
         with self._lock:
             if listener.directories:
                 self._listeners.add(listener)
@@ -82,7 +77,7 @@ class FileEvents:
             self._changed.set()
 
     def wake_all(self) -> None:
-        """Have everybody who listens look now; what is polled is looked at anyway."""
+        """Make every listener check its files now."""
         self._tell(None)
 
     def _start(self) -> None:
@@ -90,7 +85,7 @@ class FileEvents:
         thread = threading.Thread(target=self._serve, name="file-events", daemon=True)
         try:
             thread.start()
-        except RuntimeError as error:  # no thread is to be had
+        except RuntimeError as error:  # the system refuses another thread
             self._failed(error)
             return
         self._thread = thread
@@ -107,81 +102,68 @@ class FileEvents:
 
     def _serve(self) -> None:
         self._ending.wait(self._start_s)
-        notify: RustNotify | None = None
         while (wanted := self._wanted()) is not None:
             try:
-                notify = self._renewed(notify, wanted)
-                self._follow(notify, wanted)
-            except BaseException as error:  # noqa: BLE001 - a panic of the native part is one
-                self._told = frozenset()
-                if notify is not None:
-                    notify.close()
-                    notify = None
-                self.wake_all()
-                self._wait_after(error)
+                self._watch(wanted)
+            except FileNotFoundError:
+                pass  # a directory has just gone, and its listener is about to notice
+            except BaseException as error:  # noqa: BLE001 - a panic in native code is not an Exception
+                self._failed(error)
+                self._changed.wait(self._retry_s)
             self._ending.wait(self._pause_s)
-        if notify is not None:
-            notify.close()
 
     def _wanted(self) -> frozenset[Directory] | None:
-        """All that is listened to; None, for the last time, when nobody does."""
+        """The directories of all listeners, or None if the thread must end."""
         with self._lock:
             self._changed.clear()
             if self._listeners and not self._ending.is_set():
-                return frozenset().union(*(one.directories for one in self._listeners))
+                return frozenset().union(*(listener.directories for listener in self._listeners))
             self._thread = None
-            self._told = frozenset()
             return None
 
-    def _renewed(self, old: RustNotify | None, wanted: frozenset[Directory]) -> RustNotify:
-        from watchfiles._rust_notify import RustNotify
+    def _watch(self, wanted: frozenset[Directory]) -> None:
+        """Report events until other directories are wanted, or a watched one is moved or removed."""
+        import watchfiles
 
-        paths = sorted({directory.path for directory in wanted})
-        new = RustNotify(
-            paths,
-            debug=False,
-            force_polling=False,
-            poll_delay_ms=0,
-            recursive=False,
-            ignore_permission_denied=False,
-        )
-        if old is not None:
-            old.close()
-        self._told = wanted
-        if self._failing:
-            self._failing = False
-            _log.info("the system tells of changed files again")
-        self.wake_all()  # of what has happened since they looked
-        return new
+        def should_stop() -> bool:
+            if not self._told:  # watchfiles asks for the first time once it watches every directory
+                self._told = wanted
+                if self._failing:
+                    self._failing = False
+                    _log.info("the system tells of changed files again")
+                self.wake_all()  # files may have changed before it began
+            return self._changed.is_set()
 
-    def _follow(self, notify: RustNotify, wanted: frozenset[Directory]) -> None:
-        """Tell of events until other directories are wanted, or one of them is not what it was."""
-        while True:
-            seen = notify.watch(DEBOUNCE_MS, STEP_MS, 0, self._changed)
-            if isinstance(seen, str):
-                return
-            paths = {path for _, path in seen}
-            # An event of the directory itself: moved, removed, made anew. What is watched is the old one.
-            lost = {directory for directory in wanted if directory.path in paths}
-            self._told -= lost
-            places = paths | {os.path.dirname(path) for path in paths}
-            self._tell(places)
-            if lost:
-                return
+        logging.getLogger("watchfiles").setLevel(logging.WARNING)  # it would log every change
+        directories = {directory.path for directory in wanted}
+        try:
+            for changes in watchfiles.watch(
+                *directories,
+                watch_filter=None,
+                debounce=DEBOUNCE_MS,
+                step=STEP_MS,
+                stop_event=SimpleNamespace(is_set=should_stop),
+                rust_timeout=0,  # a timeout would discard the events collected so far
+                debug=False,
+                force_polling=False,
+                recursive=False,
+                ignore_permission_denied=False,
+            ):
+                paths = {path for _, path in changes}
+                if paths & directories:
+                    return
+                self._tell({os.path.dirname(path) for path in paths})
+        finally:
+            self._told = frozenset()
+            self.wake_all()
 
     def _tell(self, places: set[str] | None) -> None:
         """Wake who listens to one of these directories; None wakes all."""
         with self._lock:
             listeners = list(self._listeners)
-        for one in listeners:
-            if places is None or any(directory.path in places for directory in one.directories):
-                one.wake()
-
-    def _wait_after(self, error: BaseException) -> None:
-        if isinstance(error, FileNotFoundError):
-            return  # a directory has just gone, which its listener is about to find
-        self._failed(error)
-        self._changed.wait(self._retry_s)
+        for listener in listeners:
+            if places is None or any(directory.path in places for directory in listener.directories):
+                listener.wake()
 
     def _failed(self, error: BaseException) -> None:
         if not self._failing:
@@ -201,9 +183,7 @@ class Listener:
     def __enter__(self) -> Listener:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exception: object) -> None:
         self.listen(frozenset())
 
     def listen(self, directories: frozenset[Directory]) -> None:
@@ -226,9 +206,9 @@ class Listener:
 
     def wake(self) -> None:
         """Something may have changed; from any thread."""
-        with contextlib.suppress(RuntimeError):  # its loop is gone, and so will it be
+        with contextlib.suppress(RuntimeError):  # its loop is closed
             self._loop.call_soon_threadsafe(self._heard.set)
 
 
 EVENTS = FileEvents()
-"""Of the process: a user has 128 instances of inotify, of which a broker takes one."""
+"""Shared by the whole process, because Linux gives a user only 128 inotify instances."""

@@ -1,7 +1,6 @@
-"""Where changes of a file show: the directories of its name and of every link on the way to it. A driver.
+"""Finds the directories to watch for a file: its own, and that of every link on the way to it.
 
-It reads links, status and the list of mounts, and says whether the system would tell of every change there.
-It must not wait for a change, and is called where a file system that hangs holds up nobody else.
+Kubernetes replaces a mounted secret by swapping such a link. The calls here may hang on a network mount.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ Network file systems and those of user space (nfs, cifs, 9p, virtiofs, fuse) do 
 
 
 class Directory(NamedTuple):
-    """A directory without links in its path; another of the same name is another."""
+    """A directory without links in its path. The inode tells it from a later one of the same name."""
 
     path: str
     device: int
@@ -47,18 +46,14 @@ class Places:
     telling: bool
 
 
-class _Unknown(Exception):
-    """That changes would be told of cannot be said."""
-
-
 def places_of(paths: Iterable[Path]) -> Places:
     """Where changes of `paths` show, as of now; may take as long as the file system likes."""
     try:
         finder = _Finder(_mounts())
         for path in paths:
             finder.add(os.path.join(os.getcwd(), path))
-        return Places(finder.found(), finder.telling)
-    except (OSError, ValueError, _Unknown):
+        return Places(frozenset(finder.directories.values()), finder.telling)
+    except (OSError, ValueError):
         return Places(frozenset(), False)
 
 
@@ -66,14 +61,11 @@ class _Finder:
     def __init__(self, mounts: dict[str, str]) -> None:
         self._mounts = mounts
         self._real: dict[str, str] = {}  # of directories, since files lie together
-        self._noted: dict[str, Directory] = {}
+        self.directories: dict[str, Directory] = {}
         self.telling = True
 
-    def found(self) -> frozenset[Directory]:
-        return frozenset(self._noted.values())
-
     def add(self, path: str) -> None:
-        """Raises OSError where a directory on the way is missing, _Unknown where one is closed."""
+        """Raises OSError where a directory on the way is missing or cannot be read."""
         parent, name = os.path.split(path)
         if parent not in self._real:
             self._real[parent] = self._follow("/", parent)
@@ -105,26 +97,26 @@ class _Finder:
                 continue
             links += 1
             if links > LINKS_MAX:
-                raise _Unknown
+                raise OSError("too many links")
             self._note(here)
             here = "/" if target.startswith("/") else here
             parts += target.split("/")[::-1]
         return here
 
     def _note(self, path: str) -> None:
-        if path in self._noted:
+        if path in self.directories:
             return
         status = os.stat(path)
         path.encode()  # a name that is no text cannot be asked for, which is a ValueError
         if not os.access(path, os.R_OK, effective_ids=True):
-            raise _Unknown
-        self._noted[path] = Directory(path, status.st_dev, status.st_ino)
+            raise OSError("the directory cannot be read")
+        self.directories[path] = Directory(path, status.st_dev, status.st_ino)
         self.telling &= self._mounts[self._mount(path)] in TELLING
 
     def _mount(self, path: str) -> str:
         while path not in self._mounts:
             if path == "/":
-                raise _Unknown
+                raise OSError("the mount is not listed")
             path = os.path.dirname(path)
         return path
 
@@ -146,7 +138,7 @@ def _mounts() -> dict[str, str]:
     with MOUNTS.open("rb") as file:
         content = file.read(MOUNTS_BYTES_MAX + 1)
     if len(content) > MOUNTS_BYTES_MAX:
-        raise _Unknown
+        raise OSError("too many mounts")
     found = {}
     for line in content.splitlines():
         place, _, kind = line.partition(b" - ")

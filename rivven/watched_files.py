@@ -1,9 +1,8 @@
-"""Files that may change while the broker runs: certificates, users, roles, policies. A driver.
+"""Watches files that may change while the broker runs: certificates, users, roles and policies.
 
-Looks at them and calls back when their *content* is another. Events of the file system say when to look;
-they decide nothing, and a slow poll is behind them. Where not every change would be told of, as on a network
-file system, it looks several times a second. It must not interpret what it reads, and what the callback makes
-of it is the callback's business.
+A watcher calls back when the content of its files has changed. Events of the file system only say when to
+check, and a slow poll finds what they miss. Where events are incomplete, as on a network file system, the
+files are polled several times a second.
 """
 
 from __future__ import annotations
@@ -25,11 +24,10 @@ from rivven.file_events import EVENTS, FileEvents, Listener
 from rivven.file_places import Directory, places_of
 
 INTERVAL_S = 0.25
-"""Between two looks where events do not tell of every change, and at least while they tell of many: revoking
-by editing a file must bite within a second, and a look costs a few microseconds per file."""
+"""The shortest time between two checks. A revocation in a file must take effect within a second."""
 
 SLOW_S = 2.0
-"""Between two looks while events would tell: what should have been told of and was not is found then."""
+"""The poll interval while events work. It finds a change whose event was lost."""
 
 SETTLE_S = 0.05
 """A file that somebody writes in place is empty or half there for a moment, and half a deny-list is a list
@@ -45,12 +43,12 @@ FILE_BYTES_MAX = 64 << 20
 """Larger files are known by size and times alone: hashing them would hold a thread for a second."""
 
 HANGS_S = 5.0
-"""A look that takes so long is told of: until it ends, changes are not seen."""
+"""A check that takes this long is logged, because no change is seen until it ends."""
 
 _log = logging.getLogger("rivven.files")
 
 _Signature = tuple[int, int, int, int]
-_Found = TypeVar("_Found")
+_Result = TypeVar("_Result")
 _Calls = queue.SimpleQueue[Callable[[], None] | None]
 
 
@@ -163,7 +161,7 @@ class WatchedFiles:
                 break
         return signatures
 
-    async def _off_the_loop(self, look: Callable[[], _Found]) -> _Found:
+    async def _off_the_loop(self, look: Callable[[], _Result]) -> _Result:
         """What `look` returns, from this watcher's own thread."""
         if self._thread is None:
             # A daemon, since one that hangs must not hold up the broker's end.
@@ -172,7 +170,7 @@ class WatchedFiles:
             )
             self._thread.start()
             weakref.finalize(self, self._calls.put, None)
-        found: concurrent.futures.Future[_Found] = concurrent.futures.Future()
+        found: concurrent.futures.Future[_Result] = concurrent.futures.Future()
         self._calls.put(lambda: _call(look, found))
         waiting = asyncio.wrap_future(found)
         done, _ = await asyncio.wait({waiting}, timeout=HANGS_S)
@@ -220,10 +218,10 @@ def _serve(calls: _Calls) -> None:
         del call
 
 
-def _call(look: Callable[[], _Found], found: concurrent.futures.Future[_Found]) -> None:
+def _call(look: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
     if not found.set_running_or_notify_cancel():
         return
     try:
         found.set_result(look())
-    except BaseException as error:  # noqa: BLE001 - it is whoever waits that it concerns
+    except BaseException as error:  # noqa: BLE001 - the caller receives it
         found.set_exception(error)

@@ -266,7 +266,7 @@ async def test_content_is_compared_in_time_however_seldom_files_are_looked_at(tm
 AT_THE_LIMIT = """
 import asyncio, logging, os, resource, sys
 from pathlib import Path
-import watchfiles._rust_notify
+import watchfiles
 from rivven.file_events import FileEvents
 from rivven.watched_files import WatchedFiles
 
