@@ -1,7 +1,6 @@
 """The key that signs audit checkpoints, for operators: its public halves, and a new key in its place.
 
-Driver; belongs to the event loop. Every broker has it, encrypted or not, and imports this at its start: it
-must import no crypto library by itself.
+Driver; belongs to the event loop. Every broker has it, encrypted or not.
 """
 
 from __future__ import annotations

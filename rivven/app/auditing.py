@@ -12,7 +12,7 @@ import posixpath
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.storage import Storage
@@ -27,6 +27,7 @@ from rivven.audit.events import (
     principal_text,
 )
 from rivven.audit.file_sink import FileRules, FileSink
+from rivven.audit.reading import Wanted, newest_events
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import AuditSink, Delivery, QueueLimits, SinkFailed, SinkQueue, ThreadDelivery
@@ -48,9 +49,6 @@ from rivven.security.extensions import Extensions, UnknownExtension
 from rivven.security.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.security.sessions import LiveSession, Refusal, Sessions
 from rivven.telemetry import Metrics
-
-if TYPE_CHECKING:
-    from rivven.audit.reading import Wanted
 
 _log = logging.getLogger("rivven.audit")
 
@@ -193,8 +191,6 @@ class Auditing:
             return None
 
         async def search(wanted: Wanted, count: int) -> list[dict[str, Any]]:
-            from rivven.audit.reading import newest_events  # not before somebody searches
-
             files = self._files
             return await self._on_thread("search", lambda: newest_events(files, str(path), count, wanted))
 

@@ -1,6 +1,6 @@
 """Client certificates of one broker: the mapping, the deny-list and its file, and who hears of a change.
 
-Built only when some listener asks for certificates; then it also imports the crypto library.
+Built only when some listener asks for certificates.
 """
 
 from __future__ import annotations

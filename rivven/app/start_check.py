@@ -77,7 +77,7 @@ def _key_provider(config: Config) -> None:
     encryption = config.storage.encryption
     if not encryption.enabled:
         return
-    from rivven.security.keys.loader import PROVIDERS  # with the crypto library
+    from rivven.security.keys.loader import PROVIDERS  # only an encrypted broker needs it
 
     try:
         PROVIDERS.load(encryption.key_source)

@@ -35,7 +35,7 @@ from rivven.security.keys.secrets import Secrets
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
-if TYPE_CHECKING:  # with the crypto library
+if TYPE_CHECKING:  # only an encrypted broker needs it
     from rivven.app.encryption import Encryption
     from rivven.security.keys.topic_keys import TopicKeys
 
@@ -104,7 +104,7 @@ class Storage:
         if not wanted and not files.exists(f"{data_dir}/{BOOTSTRAP_NAME}"):
             await asyncio.to_thread(self._refuse_if_sealed_before)
             return
-        from rivven.app.encryption import open_encryption  # with the crypto library
+        from rivven.app.encryption import open_encryption  # only an encrypted broker needs it
 
         self.encryption = await open_encryption(
             self._config, files, self.cluster_id, journal_sealed=sealed, clock=self._clock, tasks=tasks

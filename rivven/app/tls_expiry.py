@@ -99,7 +99,7 @@ class ExpiryWatch:
             try:
                 end_ms = chain_end_ms(chain)
             except MalformedCertificate:
-                continue  # OpenSSL read it; its times are not as RFC 5280 wants them
+                continue  # OpenSSL read it; it is not encoded as RFC 5280 requires
             if key not in self._ends:
                 self._metrics.watch_chain(key, lambda key=key: self._days(self._ends[key]))  # type: ignore[misc]
             self._ends[key] = end_ms

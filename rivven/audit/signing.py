@@ -2,7 +2,7 @@
 
 Whoever keeps secrets gives the key (PKCS 8, PEM); here it becomes a `Signer`, and its public half is added to
 ``signing.pub`` (SubjectPublicKeyInfo, PEM, oldest first) so that lines signed before a rotation can still be
-verified. It is loaded after start-up because the library takes some 30 ms to import.
+verified.
 """
 
 from __future__ import annotations
@@ -10,15 +10,21 @@ from __future__ import annotations
 import hashlib
 import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    load_pem_private_key,
+)
 
 from rivven.audit.chain import Sign
 from rivven.audit.sinks import SinkFailed
 from rivven.log import framed_file
 from rivven.log.files import Files
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 PUBLIC_NAME: Final = "signing.pub"
 KEYS_MAX: Final = 1_000
@@ -38,9 +44,6 @@ class Signer:
 
 def new_secret() -> bytes:
     """A new signing key, as it is kept."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
     made = Ed25519PrivateKey.generate()
     return made.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
@@ -48,9 +51,6 @@ def new_secret() -> bytes:
 def signer_of(secret: bytes) -> Signer:
     """The signer of a key that was kept. Raises SinkFailed: a key that cannot be read is never replaced, or
     history could be forged."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
-
     try:
         key = load_pem_private_key(secret, None)
     except (ValueError, TypeError):

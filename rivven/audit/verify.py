@@ -13,6 +13,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
+
 from rivven.audit.chain import GENESIS, Head, line_hash, split_signature
 from rivven.audit.events import LINE_BYTES_MAX
 from rivven.audit.file_sink import DIGITS, RETENTION
@@ -244,8 +248,6 @@ def _order_problem(found: int, expected: int) -> str:
 
 
 def _signed(key: Any, signed: bytes, signature: bytes) -> bool:
-    from cryptography.exceptions import InvalidSignature
-
     try:
         key.verify(signature, signed)
     except InvalidSignature:
@@ -254,9 +256,6 @@ def _signed(key: Any, signed: bytes, signature: bytes) -> bool:
 
 
 def _load_key(pem: bytes) -> Any:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-    from cryptography.hazmat.primitives.serialization import load_pem_public_key
-
     key = load_pem_public_key(pem)
     if not isinstance(key, Ed25519PublicKey):
         raise ValueError("not an Ed25519 public key")

@@ -4,8 +4,7 @@
 
 The CA may sign for localhost and loopback addresses only (critical name constraints), so a copied `ca.key`
 cannot impersonate anything else. The server certificate is made again when it nears its end or is missing;
-clients keep trusting the same CA. The crypto library is imported only when something must be
-made: a later start reads one file. It must not be used outside development.
+clients keep trusting the same CA. It must not be used outside development.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from rivven.security import pki
 from rivven.security.certificate import MalformedCertificate, certificates_in, validity
 from rivven.security.private_files import PrivateFileError, read_bounded, read_private, write_private
 
@@ -80,8 +80,6 @@ def _usable(cert_path: Path, key_path: Path, now: datetime, at_least: timedelta)
 
 def _make_ca(now: datetime) -> tuple[bytes, bytes]:
     """(certificate, key), PEM."""
-    from rivven.security import pki
-
     key = pki.make_key()
     # The key's own hash in the name keeps two CAs apart in one trust store.
     subject = pki.subject_name(f"Rivven development CA {pki.key_id(key)[:8]}", "Rivven development")
@@ -93,8 +91,6 @@ def _make_ca(now: datetime) -> tuple[bytes, bytes]:
 
 def _make_server(ca_path: Path, ca_key_path: Path, now: datetime) -> tuple[bytes, bytes]:
     """(certificate, key), PEM."""
-    from rivven.security import pki
-
     try:
         authority = pki.load_authority(read_bounded(ca_path) or b"", read_private(ca_key_path) or b"", None)
     except pki.PkiError as error:

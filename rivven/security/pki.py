@@ -3,7 +3,7 @@ randomness of keys and serial numbers, which the crypto library draws.
 
 What it makes is accepted by verifiers that take the RFC at its word: version 3, critical basicConstraints and
 keyUsage, subject and authority key identifiers, names in subjectAltName. It must not read or write files, and
-judges no trust. Importing it costs a crypto library: never on the way to a broker's ready line.
+judges no trust.
 """
 
 from __future__ import annotations

@@ -17,14 +17,11 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from rivven.config.tls import TlsConfig
 from rivven.security.tls_files import KeyPair, TlsConfigError, TlsFiles, pem_of
 from rivven_keys.tls import CIPHERS_TLS_1_2, SECURITY_LEVEL
 from rivven_keys.tls import client_context as client_context
-
-if TYPE_CHECKING:  # the models cost a tenth of a second; offline tools do not need them
-    from rivven.config.tls import TlsConfig
 
 _MINIMUM = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 _CLIENT_AUTH = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}

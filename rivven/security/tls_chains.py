@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
+from cryptography import x509
+
 from rivven.security.certificate import MalformedCertificate, validity
+from rivven.security.x509_signatures import issued_by
 
 
 def chain_end_ms(chain: Sequence[bytes]) -> int:
@@ -36,10 +39,6 @@ def chain_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
 
 def _order_problem(chain: Sequence[bytes]) -> str | None:
     """Every further certificate must have issued one before it (RFC 8446 4.4.2 allows any order of those)."""
-    from cryptography import x509  # a start does not come here
-
-    from rivven.security.x509_signatures import issued_by
-
     try:
         parsed = [x509.load_der_x509_certificate(der) for der in chain]
         for number, issuer in enumerate(parsed[1:], 2):

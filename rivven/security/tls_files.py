@@ -2,7 +2,7 @@
 
 Every error is one line that starts with the configuration key and names the file. What was read is kept, so
 that what OpenSSL loads later is what was checked here, and so that one broken file does not hold up the
-others. It must not import the crypto library, which a start does not need, nor judge dates and trust.
+others. Dates and trust are judged elsewhere.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.security.certificate import (
     BUNDLE_MAX,
     CHAIN_MAX,
@@ -20,9 +20,6 @@ from rivven.security.certificate import (
     certificates_in,
     key_algorithm,
 )
-
-if TYPE_CHECKING:
-    from rivven.config.tls import CertificatePair, TlsConfig
 
 PEM_BYTES_MAX = 1 << 20
 """No chain or key is larger; anything above is the wrong file."""
@@ -108,9 +105,14 @@ def check_kinds(pairs: tuple[KeyPair, ...]) -> None:
 
     Raises TlsConfigError.
     """
-    seen: dict[bytes, str] = {}
+    if len(pairs) < 2:
+        return  # a certificate that only OpenSSL can read is still served
+    seen: dict[str, str] = {}
     for pair in pairs:
-        kind = key_algorithm(pair.chain[0])
+        try:
+            kind = key_algorithm(pair.chain[0])
+        except MalformedCertificate as error:
+            raise TlsConfigError(f"{pair.where}.cert_path: {pair.cert_path}: {error}") from None
         if kind in seen:
             raise TlsConfigError(
                 f"{pair.where}.cert_path: {pair.cert_path}: is for the same kind of key as {seen[kind]}"
@@ -143,7 +145,6 @@ def _read_certificates(path: Path, key: str, most: int) -> tuple[bytes, tuple[by
         raise TlsConfigError(f"{key}: {path}: holds more than {most} certificates")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=b"".join(found))
-        key_algorithm(found[0])
     except (ssl.SSLError, ValueError):
         raise TlsConfigError(f"{key}: {path}: holds a damaged certificate") from None
     return pem_of(found), found

@@ -1,8 +1,6 @@
-"""Certificate files as they lie on disk: until when they count, and everything that stands in them.
+"""Reads the dates and other contents of certificate files. It never reads a private key.
 
-`chain_expiry` needs no crypto library and is cheap enough for a running broker; the other functions import
-one and are for the command line. It must not judge trust (the TLS library's) nor a configuration
-(`tls_verification`), and never reads a private key.
+Trust is judged by the TLS library, and a configuration by `tls_verification`.
 """
 
 from __future__ import annotations
@@ -12,15 +10,27 @@ import warnings
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.utils import CryptographyDeprecationWarning
+
+from rivven.security.authn.certificates import distinguished_name
 from rivven.security.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.security.tls_files import CRL_BYTES_MAX, PEM_BYTES_MAX
 
-if TYPE_CHECKING:
-    from cryptography import x509
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
-    _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
+_UNREADABLE = (
+    ValueError,
+    TypeError,
+    x509.DuplicateExtension,
+    x509.InvalidVersion,
+    x509.UnsupportedGeneralNameType,
+)
+"""What the library raises for damaged bytes, when it loads them or when a field is read."""
 
 _DAY_S = 86_400.0
 _CRL_BEGIN = "-----BEGIN X509 CRL-----"
@@ -101,8 +111,6 @@ def chain_expiry(path: Path) -> list[CertificateDates]:
 def certificate_facts(path: Path) -> list[CertificateFacts]:
     """Everything the certificates of a PEM file say; empty where it holds none. Raises
     CertificateFileError."""
-    from cryptography.utils import CryptographyDeprecationWarning
-
     try:
         found = certificates_in(read_pem(path, CRL_BYTES_MAX), BUNDLE_MAX + 1)
         if len(found) > BUNDLE_MAX:
@@ -120,14 +128,12 @@ def revocation_list_facts(path: Path) -> list[RevocationListFacts]:
     CertificateFileError."""
     try:
         return [_list_facts(path, found) for found in revocation_lists_in(path)]
-    except _unreadable():
+    except _UNREADABLE:
         raise CertificateFileError(f"{path}: holds a damaged list of revoked certificates") from None
 
 
 def revocation_lists_in(path: Path) -> list[x509.CertificateRevocationList]:
     """The same, as the crypto library's objects, to check their signatures. Raises CertificateFileError."""
-    from cryptography import x509
-
     text, found, position = read_pem(path, CRL_BYTES_MAX), list[x509.CertificateRevocationList](), 0
     while (position := text.find(_CRL_BEGIN, position)) >= 0:
         end = text.find(_CRL_END, position)
@@ -135,7 +141,7 @@ def revocation_lists_in(path: Path) -> list[x509.CertificateRevocationList]:
             raise CertificateFileError(f"{path}: a list of revoked certificates has no END line")
         try:
             found.append(x509.load_pem_x509_crl(text[position : end + len(_CRL_END)].encode("ascii")))
-        except _unreadable():
+        except _UNREADABLE:
             raise CertificateFileError(f"{path}: holds a damaged list of revoked certificates") from None
         position = end
     return found
@@ -154,10 +160,6 @@ def read_pem(path: Path, bytes_max: int = PEM_BYTES_MAX) -> str:
 
 
 def _facts(path: Path, place: int, der: bytes) -> CertificateFacts:
-    from cryptography import x509
-
-    from rivven.security.authn.certificates import distinguished_name
-
     dates = CertificateDates(path, place, *validity(der))
     try:
         parsed = x509.load_der_x509_certificate(der)
@@ -183,30 +185,13 @@ def _facts(path: Path, place: int, der: bytes) -> CertificateFacts:
             extensions.authority_key_id,
             tuple(extensions.problems()),
         )
-    except _unreadable() as error:
+    except _UNREADABLE as error:
         reason = " ".join(str(error).split())
         raise MalformedCertificate(f"certificate {place + 1} is unreadable: {reason}") from None
 
 
-def _unreadable() -> tuple[type[Exception], ...]:
-    """What the crypto library raises for bytes that are no certificate or list, now or when it is asked for
-    one of their fields."""
-    from cryptography import x509
-
-    return (
-        ValueError,
-        TypeError,
-        x509.DuplicateExtension,
-        x509.InvalidVersion,
-        x509.UnsupportedGeneralNameType,
-    )
-
-
 def _key_name(certificate: x509.Certificate) -> str:
     """A public key's kind and size, as people name it."""
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.asymmetric import ec, rsa
-
     try:
         key = certificate.public_key()
     except UnsupportedAlgorithm:
@@ -223,8 +208,6 @@ class _Extensions:
     """The extensions of one certificate that verifiers look at, absent ones as None or empty."""
 
     def __init__(self, certificate: x509.Certificate) -> None:
-        from cryptography import x509
-
         self._certificate = certificate
         self._critical: dict[str, bool] = {}
         self.basic = self._value(x509.BasicConstraints)
@@ -241,8 +224,6 @@ class _Extensions:
     def problems(self) -> list[str]:
         """Why a verifier that takes RFC 5280 at its word (OpenSSL's VERIFY_X509_STRICT, the default of
         Python 3.13) refuses the certificate whatever signed it."""
-        from cryptography import x509
-
         certificate, basic = self._certificate, self.basic
         authority = basic is not None and basic.ca
         if certificate.version is not x509.Version.v3:
@@ -265,8 +246,6 @@ class _Extensions:
         return found
 
     def _value(self, kind: type[_Extension]) -> _Extension | None:
-        from cryptography import x509
-
         try:
             found = self._certificate.extensions.get_extension_for_class(kind)
         except x509.ExtensionNotFound:
@@ -289,10 +268,6 @@ def _usage_names(usage: x509.KeyUsage) -> tuple[str, ...]:
 
 
 def _list_facts(path: Path, found: x509.CertificateRevocationList) -> RevocationListFacts:
-    from cryptography import x509
-
-    from rivven.security.authn.certificates import distinguished_name
-
     try:
         number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
     except x509.ExtensionNotFound:

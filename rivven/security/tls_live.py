@@ -11,8 +11,10 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from rivven.config.tls import CertificatePair, TlsConfig
+from rivven.security.crls import UnusableCrl, check_kept, check_newer, check_signatures, parse_crls
 from rivven.security.tls import check_pair, context_of
 from rivven.security.tls_chains import chain_problem
 from rivven.security.tls_files import (
@@ -27,10 +29,7 @@ from rivven.security.tls_files import (
     read_files,
     read_pair,
 )
-
-if TYPE_CHECKING:
-    from rivven.config.tls import CertificatePair, TlsConfig
-    from rivven.security.tls_trust import ClientTrust
+from rivven.security.tls_trust import ClientTrust
 
 Part = TypeVar("Part")
 
@@ -121,9 +120,6 @@ class TlsSection:
         """Raises TlsConfigError for lists that cannot be used."""
         if not files.authorities:
             return None
-        from rivven.security.crls import UnusableCrl, check_kept, check_newer, check_signatures, parse_crls
-        from rivven.security.tls_trust import ClientTrust
-
         path = self.settings.crl_path
         try:
             crls = parse_crls(files.crls, now_ms) if files.crls is not None else []

@@ -14,11 +14,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from cryptography import x509
 from pydantic import BaseModel
 
-from rivven.config.tls import TlsConfig
+from rivven.config.models import Config
+from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.security.crls import UnusableCrl, check_signatures, parse_crls
 from rivven.security.tls import check_pair, context_of
 from rivven.security.tls_chains import chain_problem
@@ -39,10 +40,6 @@ from rivven.security.tls_inspection import (
     certificate_facts,
     revocation_list_facts,
 )
-
-if TYPE_CHECKING:
-    from rivven.config.models import Config
-    from rivven.config.tls import CertificatePair
 
 LIST_SOON = timedelta(hours=24)
 """Lists of revoked certificates are signed anew every few days: only the last day is worth a warning."""
@@ -245,8 +242,6 @@ def _judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Ite
 
 def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[Finding]:
     assert tls.ca_path is not None and tls.crl_path is not None
-    from cryptography import x509
-
     key, path = f"{where}.crl_path", tls.crl_path
     try:
         lists = parse_crls(read_crls(path, key), int(now.timestamp() * 1000))

@@ -1,8 +1,7 @@
 """Client certificates as credentials: who the owner is, until when, and whether it was revoked (mTLS).
 
 The TLS library has verified chain, dates, purpose and the proof of the private key before anything comes here
-(RFC 5280, RFC 8446 4.4.2). Parsing is the crypto library's, which costs a tenth of a second to import: only
-listeners that ask for certificates import this module. It must not read files or touch sockets.
+(RFC 5280, RFC 8446 4.4.2). It must not read files or touch sockets.
 """
 
 from __future__ import annotations

@@ -7,18 +7,15 @@ It holds and forwards; it decides nothing. Mechanisms of other packages need no 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.security.authn.authenticator import Authenticated, Rejected
 from rivven.security.authn.bearer import BearerAuthentication
+from rivven.security.authn.certificates import CertificateAuthentication
 from rivven.security.authn.credentials import Decoys, Shape
 from rivven.security.authn.tokens import TokenAuthentication
 from rivven.security.authn.users import Users
-
-if TYPE_CHECKING:  # it imports the crypto library, which only listeners that ask for certificates need
-    from rivven.security.authn.certificates import CertificateAuthentication
-
 
 Result = TypeVar("Result")
 

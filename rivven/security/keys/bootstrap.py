@@ -13,6 +13,9 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Any, Final
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
 from rivven.log.files import Files
 from rivven.security.keys import key_file
 from rivven.security.keys.key_file import KeyFileRefused, disk_failures
@@ -111,9 +114,6 @@ class MetadataKey:
         self._secret[:] = bytes(len(self._secret))
 
     def _derive(self, purpose: bytes) -> bytes:
-        from cryptography.hazmat.primitives.hashes import SHA256
-        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
         return HKDF(SHA256(), KEY_BYTES, salt=None, info=purpose).derive(bytes(self._secret))
 
     def _store(self, wrapped: WrappedKey) -> None:

@@ -13,12 +13,13 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import asdict
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from rivven.security.keys.erasure import Erasure
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 FORMAT: Final = "rivven-erasure-certificate"
 VERSION: Final = 1
@@ -101,8 +102,6 @@ def canonical(fields: dict[str, Any]) -> bytes:
 
 def verify(content: bytes, public_pem: bytes) -> Verified:
     """Check a certificate with an exported public key. Raises CertificateRefused."""
-    from cryptography.exceptions import InvalidSignature
-
     if len(content) > CERTIFICATE_BYTES_MAX:
         raise CertificateRefused("the file is too large to be an erasure certificate")
     fields, signature = _parsed(content)
@@ -154,10 +153,6 @@ def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _public_key(pem: bytes) -> Ed25519PublicKey:
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-    from cryptography.hazmat.primitives.serialization import load_pem_public_key
-
     try:
         key = load_pem_public_key(pem)
     except (ValueError, UnsupportedAlgorithm):

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from rivven.security.keys.erasure import Erasure
 from rivven.security.keys.erasure_certificate import (
@@ -21,9 +23,6 @@ from rivven.security.keys.erasure_certificate import (
 )
 from rivven.security.keys.public_keys import PublicKey
 from rivven.security.keys.secrets import ERASURE_SIGNING, Secrets
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 _SEED_BYTES = 32
 
@@ -88,8 +87,6 @@ class ErasureSigning:
         return _private(self._secrets.load_or_create(ERASURE_SIGNING, self._seed))
 
     def _publish(self, key: Ed25519PrivateKey) -> PublicKey:
-        from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
         public = key.public_key()
         pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         key_id = key_id_of(public.public_bytes_raw())
@@ -102,6 +99,4 @@ class ErasureSigning:
 
 
 def _private(seed: bytes) -> Ed25519PrivateKey:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     return Ed25519PrivateKey.from_private_bytes(seed)

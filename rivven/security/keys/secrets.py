@@ -7,15 +7,16 @@ before the file goes, and both are there only after a crash in between. It must 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven.log.files import Files
 from rivven.security.keys import key_file
 from rivven.security.keys.key_file import KeyFileRefused, disk_failures
+from rivven.security.keys.key_store import KeyStore
 from rivven.security.keys.public_keys import PublicKeys
-
-if TYPE_CHECKING:  # a start without encryption does not import it
-    from rivven.security.keys.key_store import KeyStore
 
 TOKEN_HASH: Final = "token-hash"  # noqa: S105 - a name
 SCRAM_DECOY: Final = "scram-decoy"
@@ -131,15 +132,10 @@ class Secrets:
     # -- sealing ---------------------------------------------------------------------------------------------
 
     def _seal(self, name: str, secret: bytes) -> bytes:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         nonce = self._entropy(_NONCE_BYTES)
         return nonce + AESGCM(self._key).encrypt(nonce, secret, _associated(name))
 
     def _open(self, name: str, sealed: bytes) -> bytes:
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         nonce, rest = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
         try:
             return AESGCM(self._key).decrypt(nonce, rest, _associated(name))

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import ssl
 import stat
-import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -157,17 +155,6 @@ def test_a_second_start_keeps_everything(tmp_path: Path) -> None:
     before = contents(tmp_path)
     assert ensure_dev_pki(tmp_path, NOW_MS + 300 * DAY_MS).made == ()
     assert contents(tmp_path) == before
-
-
-def test_a_second_start_does_not_load_the_crypto_library(tmp_path: Path) -> None:
-    """It costs more than the rest of the start together."""
-    ensure_dev_pki(tmp_path, NOW_MS)
-    code = (
-        "import sys, pathlib; from rivven.security.dev_pki import ensure_dev_pki;"
-        f"ensure_dev_pki(pathlib.Path({str(tmp_path)!r}), {NOW_MS});"
-        "sys.exit('cryptography' in sys.modules)"
-    )
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
 def test_the_server_certificate_is_renewed_near_its_end_by_the_same_ca(tmp_path: Path) -> None:
