@@ -300,4 +300,4 @@ def test_a_start_serves_a_certificate_that_only_openssl_can_read(world: World) -
     (world.directory / "leaf.crt").write_text(ssl.DER_cert_to_PEM_cert(der))
     section = TlsSection(world.section.settings, "server.tls")
     section.load(now_ms())
-    assert (der,) in chains_of(section.loaded).values()
+    assert chains_of(section)["server.tls.cert_path"] == (der,)

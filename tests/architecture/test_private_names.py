@@ -1,0 +1,110 @@
+"""Every use of a library's private name is on one list, and fails here when the library changes it."""
+
+from __future__ import annotations
+
+import ast
+import re
+import ssl
+import sys
+from collections.abc import Callable
+from functools import cache
+
+import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID, SignatureAlgorithmOID
+
+from tests.architecture.source import PACKAGES, Module, by_name, modules, modules_imported
+
+
+def peer_chain() -> None:
+    """The certificates that a peer sent have a public accessor only since Python 3.13."""
+    connection = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), True)
+    assert sys.version_info >= (3, 13) or connection._sslobj.get_unverified_chain() is None
+
+
+def identifier_names() -> None:
+    """cryptography has no public accessor for the name of an object identifier."""
+    assert SignatureAlgorithmOID.ECDSA_WITH_SHA256._name == "ecdsa-with-SHA256"
+    assert ExtendedKeyUsageOID.SERVER_AUTH._name == "serverAuth"
+
+
+USES: dict[tuple[str, str], Callable[[], None]] = {
+    ("rivven.security.tls", "_sslobj"): peer_chain,
+    ("rivven.security.tls_inspection", "_name"): identifier_names,
+}
+"""Our module and the private name it uses, with the check that the name still does what we need."""
+
+DOCUMENTED = re.compile(
+    r".*\._(replace|make|asdict|fields)|os\._exit|sys\._current_frames|(.*\.)?KafkaError\._[A-Z_]+"
+)
+"""Names that their libraries document as public, although they begin with an underscore."""
+
+
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.endswith("__")
+
+
+@cache
+def defined_in(module: Module) -> set[str]:
+    """The names that a module defines, or inherits from base classes of ours."""
+    names = set()
+    classes = [node for node in module.tree.body if isinstance(node, ast.ClassDef)]
+    bases = {ast.unparse(base) for node in classes for base in node.bases}
+    for origin, _, imported in (name.rpartition(".") for name in module.imports()):
+        if imported in bases and origin in by_name():
+            names |= defined_in(by_name()[origin])
+    for node in ast.walk(module.tree):
+        match node:
+            case (
+                ast.FunctionDef(name)
+                | ast.AsyncFunctionDef(name)
+                | ast.ClassDef(name)
+                | ast.Name(name, ast.Store())
+                | ast.Attribute(ast.Name("self"), name, ast.Store())
+            ):
+                names.add(name)
+    return names
+
+
+def foreign_private_names(module: Module) -> set[str]:
+    """Private names imported from a library, and private attributes that are defined neither by the module
+    nor by one of ours that it imports."""
+    attributes = set()
+    for node in ast.walk(module.tree):
+        match node:
+            case ast.Attribute(attr=name) if is_private(name) and not DOCUMENTED.fullmatch(ast.unparse(node)):
+                attributes.add(name)
+            case ast.Call(ast.Name("getattr" | "setattr" | "hasattr"), [_, ast.Constant(str(name)), *_]):
+                attributes.add(name)
+    if attributes:
+        for ours in (module, *(by_name()[name] for name in modules_imported(module))):
+            attributes -= defined_in(ours)
+    paths = (name.split(".") for name in module.imports())
+    imported = {part for path in paths if path[0] not in PACKAGES for part in path}
+    return set(filter(is_private, attributes | imported))
+
+
+def test_the_list_names_every_use_and_no_other() -> None:
+    assert {(module.name, name) for module in modules() for name in foreign_private_names(module)} == set(
+        USES
+    )
+
+
+@pytest.mark.parametrize("use", USES, ids=":".join)
+def test_the_private_name_still_works(use: tuple[str, str]) -> None:
+    USES[use]()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "import a._x",
+        "from a._x import B",
+        "from a import _x",
+        "a()._x",
+        "a._x = 1",
+        "self._x()",
+        "getattr(a, '_x')",
+    ],
+)
+def test_a_new_use_is_found(text: str) -> None:
+    assert foreign_private_names(Module("new", "new.py", text, ast.parse(text))) == {"_x"}
