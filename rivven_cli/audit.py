@@ -19,7 +19,7 @@ from rivven_cli.output import output_option, show_next, show_one, show_rows
 from rivven_cli.session import Session, pass_session
 
 if TYPE_CHECKING:
-    from rivven.audit.reading import Wanted
+    from rivven.audit.reading import EventFilter
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -247,11 +247,11 @@ def _heads(text: str) -> list[str]:
     return found
 
 
-def _wanted(filters: dict[str, str | None]) -> Wanted:
-    from rivven.audit.reading import Wanted
+def _wanted(filters: dict[str, str | None]) -> EventFilter:
+    from rivven.audit.reading import EventFilter
 
     conditions: dict[str, Any] = _conditions(filters)
-    return Wanted(**conditions)
+    return EventFilter(**conditions)
 
 
 def _conditions(filters: dict[str, str | None]) -> dict[str, str]:

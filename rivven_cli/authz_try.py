@@ -146,12 +146,12 @@ def replay(
     The rules given are the whole candidate. Ends with code 1 unless every decision would be the same.
     """
     from rivven.audit.events import AUTHORIZATION
-    from rivven.audit.reading import Wanted, events_of
+    from rivven.audit.reading import EventFilter, events_of
     from rivven.log.files import OsFiles
     from rivven.security.authz.replay import CANNOT_TELL, CHANGES, SAME, Replay
 
     run = Replay(_candidate(policies, rbac, acls, roles, schema))
-    wanted = Wanted(event_type=AUTHORIZATION, since=moment_of(since, "since"))
+    wanted = EventFilter(event_type=AUTHORIZATION, since=moment_of(since, "since"))
     unreadable = 0
     try:
         for event in events_of(OsFiles(), log_paths(logs), wanted):

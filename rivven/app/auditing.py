@@ -27,7 +27,7 @@ from rivven.audit.events import (
     principal_text,
 )
 from rivven.audit.file_sink import FileRules, FileSink
-from rivven.audit.reading import Wanted, newest_events
+from rivven.audit.reading import EventFilter, newest_events
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import AuditSink, Delivery, QueueLimits, SinkFailed, SinkQueue, ThreadDelivery
@@ -52,7 +52,7 @@ from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.audit")
 
-Found = TypeVar("Found")
+T = TypeVar("T")
 
 _BUILT_IN = {
     "stream": "rivven.app.audit_outputs:stream_sink",
@@ -184,21 +184,21 @@ class Auditing:
             delivery.connect(partition, await _last_number(partition))
 
     @property
-    def search(self) -> Callable[[Wanted, int], Awaitable[list[dict[str, Any]]]] | None:
+    def search(self) -> Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None:
         """Searches the newest part of the audit file; None without a file."""
         path = self._config.audit.file_path(self._config.data_dir) if self._started else None
         if path is None:
             return None
 
-        async def search(wanted: Wanted, count: int) -> list[dict[str, Any]]:
+        async def search(wanted: EventFilter, count: int) -> list[dict[str, Any]]:
             files = self._files
             return await self._on_thread("search", lambda: newest_events(files, str(path), count, wanted))
 
         return search
 
-    async def _on_thread(self, name: str, work: Callable[[], Found]) -> Found:
+    async def _on_thread(self, name: str, work: Callable[[], T]) -> T:
         """Run blocking work beside the loop; raises its OSError, SinkFailed or RivvenError."""
-        done: asyncio.Future[Found] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         worker = self._threads.worker(f"audit-{name}")
 
         def job() -> None:

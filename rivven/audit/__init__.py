@@ -1,5 +1,5 @@
-"""The audit trail: what happened to identities, permissions and configuration, in a chain of signed lines.
+"""The audit trail: a signed chain of lines about identities, permissions and configuration.
 
-It is told by `api`, `http` and `app`; it never asks and decides nothing about a request except that an
-administrative change may not go on when its intent cannot be recorded. Payloads and secrets never enter it.
+The packages `api`, `http` and `app` report events to it. It affects a request in one way only: an
+administrative change is refused if its intent cannot be recorded. It never holds payloads or secrets.
 """

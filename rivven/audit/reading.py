@@ -1,6 +1,6 @@
-"""Reads audit lines back: parsed, filtered, from files that may still be written to.
+"""Reads and filters audit events from files that may still be growing.
 
-Driver over the file seam. It believes what it reads; whether the lines are genuine is `verify`'s task.
+It trusts what it reads. The module `verify` checks whether the lines are genuine.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Event = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class EventFilter:
     """Which events: each condition that is not empty must hold. Texts may use ``*`` and ``?``.
 
     `since` and `until` are timestamps as in the lines; RFC 3339 in UTC compares as text.
@@ -52,7 +52,9 @@ class Wanted:
         return True
 
 
-def events_of(files: Files, paths: Sequence[str], wanted: Wanted | None = None) -> Iterator[dict[str, Any]]:
+def events_of(
+    files: Files, paths: Sequence[str], wanted: EventFilter | None = None
+) -> Iterator[dict[str, Any]]:
     """Events of files, in order; lines that are none are skipped. Raises OSError."""
     for path in paths:
         for data, whole in lines_of(files.open(path, "read")):
@@ -61,7 +63,7 @@ def events_of(files: Files, paths: Sequence[str], wanted: Wanted | None = None) 
                 yield event
 
 
-def newest_events(files: Files, path: str, count: int, wanted: Wanted) -> list[dict[str, Any]]:
+def newest_events(files: Files, path: str, count: int, wanted: EventFilter) -> list[dict[str, Any]]:
     """The last `count` wanted events in the newest NEWEST_BYTES of a file, oldest first. Raises OSError."""
     file = files.open(path, "read")
     size = file.size()

@@ -1,6 +1,6 @@
-"""Which request the events of this moment belong to, so that those who decide need not carry its number.
+"""Remembers the current request, so that its number need not be passed to every function.
 
-The API and the HTTP application name the request they begin; the trail reads it when an event needs it.
+The number is set when a request begins, and the trail reads it when it records an event.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The stream sink: every line a record of a topic in a cluster that speaks the Kafka protocol.
+"""Writes each audit line to a topic of another Kafka cluster, using librdkafka on its own thread.
 
-Driver, on a thread of its own, over librdkafka (imported when the sink is opened, never before the broker
-serves clients for its sake alone). Acceptance is the other cluster's acknowledgement by all replicas. After a
-failure lines may be there twice; their numbers tell.
+A line counts as delivered once all replicas have acknowledged it. After a failure a line may arrive twice,
+which a reader can recognise by its sequence number.
 """
 
 from __future__ import annotations

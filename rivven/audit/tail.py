@@ -1,6 +1,6 @@
-"""Where a file of audit lines ends: its last whole line, and what a crash left after it.
+"""Finds the last whole line of an audit file, and any bytes that a crash left after it.
 
-Driver over the file seam; reads only the end of a file. Whether the lines before chain up is `verify`'s task.
+It reads only the end of the file. The module `verify` checks the lines before it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The topic sink: every line a record of an internal topic of this broker, by default ``__rivven_audit``.
+"""Writes each audit line to an internal topic of this broker, by default ``__rivven_audit``.
 
-Driver on the event loop: it appends through the partition itself, so no audit event follows from an audit
-event. Clients read the topic with an ordinary grant and can never write to it. It takes lines once the broker
-has its topic (`connect`); until then they wait in the queue. It holds no chain of its own: what a crash kept
-from it is said when it is opened, from the numbers.
+It appends directly to the partition, so that one audit event does not cause another. Clients may be allowed
+to read the topic, but never to write to it. Lines wait in the queue until `connect` is called. When the sink
+is opened, the sequence numbers show which lines it missed in a crash.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The audit trail: takes events, chains them, gives every sink the same lines.
+"""The audit trail chains events into lines and gives every sink the same lines.
 
-Driver; belongs to the event loop and never blocks it: files and sockets are the sinks' own threads. Two ways
-in: `event` and `decided` queue and return (data plane; a bounded backlog, and a stated policy beyond it);
-`intent` and `result` return once every required sink has the record on stable storage, and raise when one
-has not (administration). It decides nothing about requests.
+It runs on the event loop and never blocks it. `event` and `decided` put a line in a bounded queue and return
+at once. `intent` and `result`, which administrative changes use, wait until every required sink has stored
+the line durably, and raise an error if one cannot.
 """
 
 from __future__ import annotations

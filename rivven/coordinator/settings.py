@@ -1,5 +1,4 @@
-"""What an operator can set about groups, in the units the machine uses, and what nobody can: the limits
-that keep every group writable as records of `__consumer_offsets`. Declarations only."""
+"""The settings of groups, and the fixed limits that keep a group small enough to be stored."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Durable events as records of `__consumer_offsets`, in Kafka's own layouts.
 
-Pure. Key and value each start with an int16 version (kafka.md 2.5 lists what is offered):
+Pure. Key and value each start with an int16 version:
 
     offset   key 1 group, topic, partition    value 3 offset, leader epoch, metadata, commit time
                                                value 1 when the client chose an expiry (v3 has none)

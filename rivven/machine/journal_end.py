@@ -1,7 +1,7 @@
-"""Where a journal ended at the last clean shutdown, in a small file beside it. Blocking.
+"""Records in a small file where a journal ended at the last clean shutdown. The calls block.
 
-A torn end is what a crash leaves, and is cut; after a clean shutdown nothing may be missing. Without this a
-journal that somebody cut short would be believed, and the partitions of topics it no longer knows be removed.
+A crash may leave a torn end, but after a clean shutdown nothing may be missing. Without this check the broker
+would trust a truncated journal and delete the partitions of the topics that are missing from it.
 """
 
 from __future__ import annotations

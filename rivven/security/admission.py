@@ -1,8 +1,7 @@
-"""What a peer may use before it has proved who it is: connections, time, and tries.
+"""Limits the connections, time and login attempts of peers that have not authenticated yet.
 
-One object for all listeners of a server. It counts and remembers, in bounded memory, and decides from the
-times it is given; closing sockets and sleeping are the listener's. Bytes before authentication are bounded by
-the protocol core.
+All listeners of a server share one instance, which uses bounded memory. It only decides; the listener does
+the waiting and closes the sockets. The protocol layer limits the bytes before authentication.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Whether and when a new connection of one listener may begin: its network, and how many came before it.
+"""Decides whether and when a listener accepts a connection, by its network and the connection rate.
 
-Pure. Waiting and closing are the listener's. Connections in total and per address are `admission`'s.
+The listener does the waiting and closing. The number of open connections is limited by `admission`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The live sessions of this broker: who is connected now, and whether they still may be.
+"""The authenticated sessions of all listeners, and whether each is still valid.
 
-One object for all listeners. Whoever takes something away - a user, a token, a certificate, an issuer - adds
-a validator here and asks for a recheck when it has changed something; sessions that are no longer valid end.
-It must not know connections (sessions end themselves), nor what makes a credential valid.
+Code that can revoke a user, token, certificate or issuer registers a validator here, and asks for a new check
+after each change. A session that fails the check is told to end.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Whether a server's chain may be put in the place of the one before it: dates, and who issued what. Pure.
+"""Checks the dates and issuers of a server's new chain before it replaces the present one.
 
-Looked at before a reload only: a start has nothing else to fall back on, and takes what there is. It must not
-ask who trusts the chain, since a server cannot know what its clients trust.
+The check runs only at a reload, because a start has no older chain to fall back on. Trust is not checked,
+because a server cannot know which authorities its clients trust.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Judges the certificates a configuration names before a broker is started with it, as the broker will and as
-its clients will.
+"""Checks the certificates of a configuration before a broker is started with it.
 
-The reading and the judging of pairs, chains and lists are the broker's own (`tls_files`, `tls`, `tls_chains`,
-`crls`); what is added is what only a person can repair: names that do not fit what is advertised, purposes,
-what ends soon. It must not change anything, nor look at the network.
+It runs the broker's own checks, and adds those that clients will make: names that differ from the advertised
+ones, wrong purposes and near expiry. It changes nothing and does not use the network.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent, principal_text
-from rivven.audit.reading import Wanted
+from rivven.audit.reading import EventFilter
 from rivven.audit.sinks import AuditUnavailable
 from rivven.audit.trail import AuditTrail
 from rivven.http.admin.problems import Problem, not_found
@@ -89,7 +89,7 @@ def routes(services: AuditServices) -> list[Route]:
         if services.search is None:
             raise not_found("this broker keeps no audit file; see audit.output")
         query = call.query
-        wanted = Wanted(
+        wanted = EventFilter(
             query.event_type,
             query.principal,
             query.action,

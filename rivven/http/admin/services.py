@@ -22,7 +22,7 @@ from rivven.security.sessions import Sessions
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.audit.reading import Wanted
+    from rivven.audit.reading import EventFilter
     from rivven.security.keys.operations import KeyService, Signing
 
 
@@ -58,7 +58,7 @@ class AuditServices:
     """The trail, and a search of the newest part of its file (None: there is no file)."""
 
     trail: AuditTrail
-    search: Callable[[Wanted, int], Awaitable[list[dict[str, Any]]]] | None
+    search: Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None
 
 
 @dataclass(frozen=True, slots=True)

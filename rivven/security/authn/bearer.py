@@ -1,30 +1,23 @@
-"""Bearer credentials, wherever they come in: SASL OAUTHBEARER and the HTTP header `Authorization: Bearer`.
+"""Routes bearer tokens from SASL OAUTHBEARER and from the HTTP header `Authorization: Bearer`.
 
-Pure. It only tells whose a token is: one of our own (`rvn_...`) goes to the token store and never to the JWT
-parser, everything else is a JWT of an identity provider.
+An API token (`rvn_...`) goes to the token store and never to the JWT parser. Any other text is treated as a
+JWT of an identity provider.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from rivven.security.authn.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.security.authn.authenticator import Deferred, Rejected, Step
 from rivven.security.authn.jwt_verifier import Finish, JwtVerifier, Verdict
+from rivven.security.authn.tokens import TokenAuthentication
 
 OWN_PREFIX = "rvn_"
 """How API tokens begin."""
 
 
-class OwnTokens(Protocol):
-    """The store of API tokens."""
-
-    def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected: ...
-
-
 class BearerAuthentication:
     """One judgement about a bearer token, by the store of API tokens and the verifier of JWTs there are."""
 
-    def __init__(self, tokens: OwnTokens | None = None, jwts: JwtVerifier | None = None) -> None:
+    def __init__(self, tokens: TokenAuthentication | None = None, jwts: JwtVerifier | None = None) -> None:
         self.tokens = tokens
         self.jwts = jwts
 

@@ -1,7 +1,7 @@
-"""Names that others give: an identity provider's or an authority's users and groups beside our own. Pure.
+"""Keeps the users and groups of identity providers and certificates apart from local ones.
 
-Whoever runs an external source can name its users as it likes. So a name from outside never becomes one of
-ours: not that of a local user, a super user or a local group, and none that means something to rules.
+The operator of an external source can choose any name. An external name is therefore never accepted as that
+of a local user, a super user or a local group, or if it has a special meaning in rules.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from rivven.security.authn.jwt_format import shown
+from rivven.security.authn.users import Users
 from rivven.types import ANONYMOUS
 
 NAME_CHARACTERS_MAX = 255
@@ -38,18 +39,11 @@ class LocalNames(Protocol):
         ...
 
 
-class KnownUsers(Protocol):
-    """The local users."""
-
-    def find(self, name: str) -> object | None: ...
-    def known_groups(self) -> frozenset[str]: ...
-
-
 @dataclass(frozen=True, slots=True)
 class OwnNames:
     """Implements `LocalNames` over the users and the names of super users."""
 
-    users: KnownUsers
+    users: Users
     super_users: frozenset[str]
 
     def is_user(self, name: str) -> bool:

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
 
 from rivven.clock import Clock
 from rivven.security.authn.authenticator import Deferred, Rejected, Step
@@ -21,6 +20,7 @@ from rivven.security.authn.jwk_set import JwkSet, KeyRefused, VerificationKey
 from rivven.security.authn.jwt_format import shown
 from rivven.security.authn.oidc_fetch import FetchFailed, KeySource
 from rivven.tasks import Tasks
+from rivven.telemetry.security_metrics import SecurityMetrics
 
 REFETCH_SECONDS_MIN = 5.0
 """Between two fetches of one issuer, whoever asks for them: at worst twelve a minute reach the provider."""
@@ -46,12 +46,6 @@ _log = logging.getLogger("rivven.oidc")
 Fetch = Callable[[KeySource], Awaitable[JwkSet]]
 
 
-class FetchObserver(Protocol):
-    """What the metrics hear."""
-
-    def keys_fetched(self, issuer: str, ok: bool) -> None: ...
-
-
 class IssuerKeys:
     """The keys of one issuer."""
 
@@ -61,7 +55,7 @@ class IssuerKeys:
         fetch: Fetch,
         clock: Clock,
         tasks: Tasks,
-        observer: FetchObserver | None = None,
+        observer: SecurityMetrics | None = None,
     ) -> None:
         self.source = source
         self.failures = 0
@@ -173,7 +167,7 @@ class Jwks:
     """Implements `jwt_verifier.SigningKeys`. Belongs to the event loop; `follow` needs a running one."""
 
     def __init__(
-        self, fetch: Fetch, clock: Clock, tasks: Tasks, observer: FetchObserver | None = None
+        self, fetch: Fetch, clock: Clock, tasks: Tasks, observer: SecurityMetrics | None = None
     ) -> None:
         self._fetch = fetch
         self._clock = clock

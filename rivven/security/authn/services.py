@@ -20,16 +20,10 @@ from rivven.security.authn.users import Users
 Result = TypeVar("Result")
 
 
-class TokenVerifier(Protocol):
-    """What `Passwords` asks of API tokens."""
-
-    def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected: ...
-
-
 class Passwords(Protocol):
     """Checks passwords that arrive in the clear; `verification` has it."""
 
-    tokens: TokenVerifier | None
+    tokens: TokenAuthentication | None
     """Who checks passwords that are API tokens; None where there are none."""
 
     def verify(self, user: str, password: str, host: str) -> Awaitable[Authenticated | Rejected]:

@@ -27,7 +27,7 @@ HASH_KEYS_MAX = 16
 """Keys of token hashes: a login by a token's text costs one hash, about 2 µs, with each."""
 
 SCRAM_ITERATIONS = 4_096
-"""The fewest every client takes (kafka.md 2.7): 256 random bits need no slow hash, and clients pay for it."""
+"""The lowest count that every client accepts: 256 random bits need no slow hash, and clients pay for it."""
 
 SALT_BYTES = 32
 

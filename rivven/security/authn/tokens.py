@@ -1,8 +1,7 @@
-"""API tokens as proof of identity: a PLAIN password, a bearer text, or SCRAM with ``tokenauth=true``.
+"""Authenticates API tokens, sent as a PLAIN password, as a bearer token or by SCRAM with ``tokenauth=true``.
 
-A token acts as its owner. A lookup and a keyed hash, never a key derivation. Whatever is wrong - unknown,
-mistyped, revoked, expired, another address, owner disabled - the peer hears one answer; the reason is the
-operator's. It must not store or change tokens.
+A token acts as its owner. Checking it costs a lookup and a keyed hash, but no key derivation. The client gets
+the same answer for every kind of failure; only the operator sees the reason.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ from rivven.security.authn.token_text import (
     is_token_id,
     parse_token,
 )
+from rivven.security.authn.users import Users
 from rivven.security.authz.authorizer import canonical_host
 from rivven.types import Principal
 
@@ -90,28 +90,13 @@ class TokenDirectory(Protocol):
     def find(self, token_id: str) -> StoredToken | None: ...
 
 
-class Owner(Protocol):
-    """A local user, as far as its tokens depend on it."""
-
-    @property
-    def enabled(self) -> bool: ...
-    @property
-    def groups(self) -> tuple[str, ...]: ...
-
-
-class Owners(Protocol):
-    """The local users."""
-
-    def find(self, name: str) -> Owner | None: ...
-
-
 class TokenAuthentication:
     """Belongs to the event loop. `used(token_id, now_ms, host)` hears of every success."""
 
     def __init__(
         self,
         directory: Callable[[], TokenDirectory],
-        owners: Owners,
+        owners: Users,
         keys: TokenHashKeys,
         used: Callable[[str, int, str], None],
     ) -> None:
@@ -210,7 +195,7 @@ class TokenAuthentication:
         )
 
     def _owner_problem(self, token: StoredToken) -> str | None:
-        """Why the owner may not act, None if it may. Owners of other sources are not known here."""
+        """Why the owner may not act, None if it may. Users of other sources are not known here."""
         owner = self._owners.find(token.owner.name) if token.owner.kind == "User" else None
         if owner is None:
             return "its owner was deleted" if token.local_owner else None

@@ -1,14 +1,11 @@
-"""Checking passwords that arrive in the clear - SASL PLAIN, HTTP Basic - without letting anybody's guesses
-cost anybody else his login.
+"""Checks SASL PLAIN and HTTP Basic passwords, so that an attacker's guesses do not block other logins.
 
-Driver. Key derivations run on two threads. Who waits for them is bounded per address and in all, served in
-turn over addresses and, within one, over user names. Where there is no room, the newest of the user name that
-waits most often is refused: guesses at one name push each other out, not the login of another. A password
-that was right before goes in front of all guesses, and for a minute needs no derivation at all. What is
-remembered of it is a keyed hash that only this process can make, over the version of the credential, so that
-it dies with it.
+Key derivations run on two threads. The queue is bounded for each address and in total. It is served in
+rotation by address, and within an address by user name. When it is full, the newest attempt of the most
+frequent name is refused, so guesses at one name only displace each other.
 
-It must not decide what a failure costs (`admission` does), nor log.
+A password that was correct before goes first, and needs no derivation for a minute. It is remembered as a
+keyed hash that only this process can compute, and that stops matching when the credential changes.
 """
 
 from __future__ import annotations
@@ -19,14 +16,15 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
 from rivven.security.admission import peer_of
 from rivven.security.authn.authenticator import Authenticated, Entropy, Rejected
 from rivven.security.authn.password_verifiers import PasswordVerifier
-from rivven.security.authn.services import TokenVerifier
+from rivven.security.authn.tokens import TokenAuthentication
+from rivven.security.authn.users import Users
 
 THREADS = 2
 """Derivations at once: each keeps a processor busy, and the event loop needs one too."""
@@ -57,13 +55,6 @@ TOKEN_PREFIX = "rvn_"  # noqa: S105 - how the text of any token begins
 
 
 Result = TypeVar("Result")
-
-
-class Directory(Protocol):
-    """What is asked of users."""
-
-    def identity(self, name: str) -> Authenticated | None: ...
-    def password_verifier(self, name: str) -> PasswordVerifier | None: ...
 
 
 @dataclass(eq=False, slots=True)
@@ -157,7 +148,7 @@ class PasswordVerifications:
 
     def __init__(
         self,
-        users: Directory,
+        users: Users,
         decoy: Callable[[str], PasswordVerifier],
         clock: Clock,
         entropy: Entropy,
@@ -174,7 +165,7 @@ class PasswordVerifications:
         self._right: OrderedDict[bytes, float] = OrderedDict()
         self._running = 0
         self._pool: ThreadPoolExecutor | None = None
-        self.tokens: TokenVerifier | None = None
+        self.tokens: TokenAuthentication | None = None
         """Who checks passwords that are API tokens; None where there are none."""
         self.derivations = 0
         self.refused_for_room = 0

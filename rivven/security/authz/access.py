@@ -1,9 +1,8 @@
-"""One request's door to the authorizers: the subject is fixed, the questions are asked.
+"""Asks the authorizers on behalf of one request. Without a subject everything is refused.
 
-Without a subject everything is refused. What a request was answered by is reported to the chain's observer;
-what only shapes a listing (`filter`, `authorized_operations`) is not: a listing would flood an audit trail
-with denials nobody asked for. `used` tells dispatch whether a handler of mode `filter` asked at all. It must
-not remember answers: engines do, and know when theirs become stale.
+Decisions that answer a request are reported to the chain's observer. Those that only filter a listing are
+not, because they would flood the audit trail. `used` shows whether a filtering handler asked at all. Answers
+are not cached here, because only the engines know when they become stale.
 """
 
 from __future__ import annotations

@@ -12,11 +12,11 @@ import logging
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from rivven.clock import Clock
 from rivven.security.authz.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject
 from rivven.security.authz.chain import AuthorizerChain
+from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.types import WILDCARD
 
 QUEUE_MAX = 8_192
@@ -34,13 +34,6 @@ RECORDS_PER_MINUTE = 60
 _log = logging.getLogger("rivven.shadow")
 
 SAME, WOULD_DENY, WOULD_ALLOW, OUTDATED = "same", "would_deny", "would_allow", "outdated"
-
-
-class ShadowObserver(Protocol):
-    """What the shadow tells the metrics."""
-
-    def shadow_compared(self, outcome: str) -> None: ...
-    def shadow_dropped(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +61,7 @@ class Shadow:
         live: AuthorizerChain,
         candidate: AuthorizerChain,
         record: Callable[[Difference], None],
-        observer: ShadowObserver,
+        observer: SecurityMetrics,
         clock: Clock,
     ) -> None:
         self._live = live

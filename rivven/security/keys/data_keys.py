@@ -1,4 +1,4 @@
-"""Data keys of segments in memory: how many, and for how long. Thread-safe; opens nothing itself."""
+"""A thread-safe cache of the data keys of segments, limited by count and by age."""
 
 from __future__ import annotations
 

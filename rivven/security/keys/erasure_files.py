@@ -46,7 +46,7 @@ _ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 class ErasureFiles:
-    """Implements `shredding.Records`."""
+    """Every call blocks, and a change is durable when the call returns."""
 
     def __init__(self, files: Files, store: KeyStore) -> None:
         self._files = files

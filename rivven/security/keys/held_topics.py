@@ -1,15 +1,14 @@
-"""Topics and their keys in memory: got from the provider, stored, and asked for again when they were not had.
+"""Keeps the keys of topics in memory, and asks the provider again for those it could not open.
 
-A driver; belongs to the event loop. The provider and the disk are used on threads, a few calls at a time. A
-topic's keys change under its lock only, and count once they are durable. What keys are good for is the
-business of `topic_keys`.
+It runs on the event loop and calls the provider and the disk on a few threads. A topic's keys change only
+under its lock, and are used only once they are durable.
 
-A topic gets its first keys only if it has no sealed segment: one that has and is not in the key store had
-keys that are not here now, because another key store was restored, or because it was shredded. New ones in
-their place would be lost again, with what is written under them, when the right key store comes back.
+A topic gets its first keys only if it has no sealed segment. A sealed segment without keys means that the
+topic was shredded or that the wrong key store was restored. New keys, and the data written under them, would
+be lost when the right key store comes back.
 
-With its first keys a topic of which nothing is on the disk is marked as one that has only sealed segments;
-the mark goes once it is to have plain ones. The log begins none while there is a mark or one is being made.
+A topic that is empty when it gets its first keys is marked as having only sealed segments. The log begins no
+plain segment while that mark exists or is being written, so the mark must be removed first.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What is sealed under which key: KEKs, topic keys, segments and bytes, and how much is under the newest.
-
-Pure: the counts of one moment in, sums out.
-"""
+"""Adds up the topic keys, segments and bytes that are sealed under each key."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Key-encryption keys in use: which there are, new ones, everything under the newest, and whose turn it is.
+"""Lists and rotates the key encryption keys (KEKs), and wraps all keys again under the newest.
 
-Driver; the provider and the key store are used on threads. It destroys nothing: that is `shredding`'s.
+The provider and the key store are called on threads. Only `shredding` destroys a KEK.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _log = logging.getLogger("rivven.keys")
 
 
 class Keks:
-    """Implements `shredding.Wrappings`. Belongs to the event loop."""
+    """The KEKs that wrap the topic keys and the metadata key. Belongs to the event loop."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""A provider with its calls counted, and its surprises turned into errors of the seam.
+"""Wraps a key provider to count its calls and to turn unexpected exceptions into KeyProviderError.
 
-What an installed provider raises that is no KeyProviderError may hold secrets in its text (a URL with a
-token, a request): only the type of such an exception is shown.
+Only the type of such an exception is shown, because its text may contain a secret, such as a URL with a
+token.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Shredding a topic: the steps of an erasure, in order, each safe to repeat after a crash at any point.
+"""The steps that shred a topic. Each step can safely be repeated after a crash.
 
-Driver over four seams, so that each step can be made to fail in a test. A KEK is destroyed only after
-everything that is still needed was seen under another one: a wrong answer there is the end of all data.
+A KEK is destroyed only after every key that is still needed has been found under another KEK, because a
+mistake here would make all data unreadable.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from uuid import UUID
 from rivven.clock import Clock
 from rivven.errors import RivvenError, StorageFailed
 from rivven.security.keys.erasure import Erasure, Step
+from rivven.security.keys.erasure_files import ErasureFiles
+from rivven.security.keys.keks import Keks
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
 
 RETRY_SECONDS_MIN: Final = 1.0
@@ -23,13 +25,6 @@ RETRY_SECONDS_MAX: Final = 60.0
 """Between attempts at an erasure whose provider does not answer: it is asked for ever, but rarely."""
 
 _log = logging.getLogger("rivven.keys")
-
-
-class Records(Protocol):
-    """Where the record of the running erasure is kept. Both calls block and are durable when they return."""
-
-    def save_erasure(self, erasure: Erasure) -> None: ...
-    def clear_erasure(self) -> None: ...
 
 
 class Topics(Protocol):
@@ -40,22 +35,6 @@ class Topics(Protocol):
 
         A topic that does not exist any more is no error.
         """
-        ...
-
-
-class Wrappings(Protocol):
-    """Every wrapped key there is: those of topics and the metadata key."""
-
-    async def forget(self, topic_id: UUID) -> None:
-        """Remove a topic's keys from memory and from the disk, durably."""
-        ...
-
-    async def rewrap(self) -> None:
-        """Wrap everything under the newest KEK of its name; what is there already stays."""
-        ...
-
-    def kek_ids(self, besides: UUID | None = None) -> set[str]:
-        """The KEKs that wrap something now, besides the keys of one topic."""
         ...
 
 
@@ -73,9 +52,9 @@ class Shredder:
     def __init__(
         self,
         *,
-        records: Records,
+        records: ErasureFiles,
         topics: Topics,
-        wrappings: Wrappings,
+        wrappings: Keks,
         provider: BuiltInProvider,
         issue: Issue,
         clock: Clock,

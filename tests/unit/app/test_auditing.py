@@ -158,7 +158,7 @@ async def test_a_failed_login_is_recorded_with_its_reason(tmp_path: Path) -> Non
 
 
 async def test_the_newest_events_can_be_searched(tmp_path: Path) -> None:
-    from rivven.audit.reading import Wanted
+    from rivven.audit.reading import EventFilter
 
     trail = made(config(tmp_path))
     assert trail.search is None, "not before the start"
@@ -168,7 +168,7 @@ async def test_the_newest_events_can_be_searched(tmp_path: Path) -> None:
     await trail.trail.settled()
     search = trail.search
     assert search is not None
-    found = await search(Wanted(principal="user:u[1-3]"), 2)
+    found = await search(EventFilter(principal="user:u[1-3]"), 2)
     assert [event["principal"] for event in found] == ["user:u2", "user:u3"]
     await trail.close()
     await asyncio.sleep(0)

@@ -14,7 +14,7 @@ import ipaddress
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Protocol
+from typing import Any
 
 from rivven.security.authz.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject, Verdict
 from rivven.security.authz.cedar import binding
@@ -22,6 +22,7 @@ from rivven.security.authz.cedar.book import Policy, PolicyBook
 from rivven.security.authz.cedar.evaluation import Asker, Evaluator, Outcome
 from rivven.security.authz.cedar.expressions import Json, without_resource
 from rivven.security.authz.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, RESOURCES, USER, is_valid
+from rivven.security.authz.roles import Memberships
 from rivven.types import Operation, ResourceType
 
 ANSWERS_MAX = 65_536
@@ -41,15 +42,6 @@ _OF_SESSION = {
 _SILENT = Decision.no_opinion("no policy permits it", engine=ENGINE)
 _NOT_A_USER = Decision.no_opinion("policies are about users", engine=ENGINE)
 _NO_WORD = Decision.no_opinion("policies have no word for it", engine=ENGINE)
-
-
-class Memberships(Protocol):
-    """The roles of users, directly and through groups; `version` rises when an answer may have changed."""
-
-    @property
-    def version(self) -> int: ...
-
-    def roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]: ...
 
 
 class NoRoles:
