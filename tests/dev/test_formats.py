@@ -16,7 +16,6 @@ from crc32c import crc32c
 from rivven.log import (
     checkpoint,
     compaction_swap,
-    durable_ends,
     epochs,
     examiner,
     index,
@@ -117,7 +116,7 @@ def test_names_magics_and_versions_are_those_of_the_code() -> None:
     }
     assert set(metadata_records._DECODERS) <= kinds
     assert f"{checkpoint.ENTRY_BYTES} bytes" in PAGE
-    assert f"`{durable_ends.ENDS_MAGIC.decode()}`, version u16 ({durable_ends.ENDS_VERSION})" in PAGE
+    assert f"`{checkpoint.ENDS_MAGIC.decode()}`, version u16 ({checkpoint.ENDS_VERSION})" in PAGE
     assert (
         f"{index.OFFSET_ENTRY_BYTES} bytes an entry" in PAGE
         and f"{index.TIME_ENTRY_BYTES} bytes an entry" in PAGE
