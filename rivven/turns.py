@@ -28,7 +28,7 @@ NEVER: Final = 1 << 30
 
 T = TypeVar("T")
 
-_CURRENT: ContextVar[Turn | None] = ContextVar("rivven_turn", default=None)
+_CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
 
 
 class Turns:
@@ -40,9 +40,9 @@ class Turns:
         self._waiting: dict[Hashable, deque[asyncio.Future[None]]] = {}
         self._scheduled = False
 
-    def begin(self, whose: Hashable = None) -> Turn:
+    def begin(self, whose: Hashable = None) -> TimeSlice:
         """Work that may become long, done for `whose`; `this_turn` is its first piece from now on."""
-        turn = Turn(self, whose)
+        turn = TimeSlice(self, whose)
         _CURRENT.set(turn)
         return turn
 
@@ -103,13 +103,13 @@ class _PatientCollector:
             self._threshold = None
 
 
-def this_turn() -> Turn:
+def this_turn() -> TimeSlice:
     """The piece that runs in this context."""
     turn = _CURRENT.get()
     return turn if turn is not None else Turns().begin()
 
 
-class Turn:
+class TimeSlice:
     """The present piece of one long work."""
 
     __slots__ = ("_began", "_busy_s", "_turns", "_until", "_whose", "pieces")

@@ -1,4 +1,4 @@
-"""Handlers: one coroutine per API that translates a request into calls and their results into a response.
+"""The gate, and the handlers of the Kafka APIs behind it.
 
-Authorisation, decoding and the last-resort error belong to `dispatch`; a handler holds no business rules.
+A handler translates a request into calls, and their results into a response. It holds no business rules.
 """

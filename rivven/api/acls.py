@@ -17,7 +17,7 @@ from rivven.metadata.commands import CreateAcls, RemoveAcls
 from rivven.metadata.image import MetadataImage
 from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
-from rivven.turns import Turn, this_turn
+from rivven.turns import TimeSlice, this_turn
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
 
 _log = logging.getLogger("rivven.authorization")
@@ -153,7 +153,7 @@ class AclHandlers:
             raise RivvenError("no authorizer reads ACLs on this broker", ErrorCode.SECURITY_DISABLED)
 
 
-async def _matching(turn: Turn, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:
+async def _matching(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:
     found = named(image, asked)
     if found is not None:
         return found

@@ -1,7 +1,7 @@
-"""What the audit trail hears of an API that changes something: a row states it, dispatch tells it.
+"""Translates Kafka requests that change something into audit events. Pure: the gate records them.
 
-Before the handler runs `changes` names what the request wants to change (names, never values: a client may
-put a secret where a value goes); after it `outcomes` reads from the answer what became of each. Values only.
+`changes` lists what a request wants to change. It gives names and never values, because a client may put a
+secret where a value goes. `outcomes` reads from the answer what became of each change.
 """
 
 from __future__ import annotations
@@ -11,11 +11,13 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from rivven.api.context import RequestContext
+from rivven.api.rules import ENTITIES
 from rivven.audit.events import (
     FAILURE,
     INTENT,
     LIST_ITEMS_MAX,
     SUCCESS,
+    Asking,
     AuditEvent,
     Fact,
     principal_text,
@@ -23,6 +25,7 @@ from rivven.audit.events import (
 )
 from rivven.audit.requests import CURRENT, current_request_id
 from rivven.errors import ErrorCode
+from rivven.protocol.entities import entity_field
 from rivven.protocol.pieces import abreast
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
@@ -55,6 +58,8 @@ class Audited:
 
     def intents(self, context: RequestContext, request: Any) -> Generator[None, None, list[AuditEvent]]:
         """The events before; empty when the request changes nothing. Yields wherever there may be a pause."""
+        if getattr(request, "validate_only", False):
+            return []
         changes: list[Change] = []
         count = 0
         for (part,) in abreast(request):
@@ -97,21 +102,30 @@ class Audited:
     def _event(
         self, context: RequestContext, resource: str, result: str, reason: str, details: dict[str, Fact]
     ) -> AuditEvent:
-        return event_of(context, self.event_type, self.action, resource, result, reason, details)
+        details = {"client_id": context.client_id, **details}
+        return change_event(
+            context.subject,
+            context.request_id,
+            self.event_type,
+            self.action,
+            resource,
+            result,
+            reason,
+            details,
+        )
 
 
-def event_of(
-    context: RequestContext,
+def change_event(
+    subject: Asking | None,
+    request_id: str,
     event_type: str,
     action: str,
     resource: str,
     result: str,
-    reason: str = "",
-    details: dict[str, Fact] | None = None,
+    reason: str,
+    details: dict[str, Fact],
 ) -> AuditEvent:
-    """An event about what the subject of a request does."""
-    subject = context.access.subject
-    session = context.session
+    """The audit event for the intent or the result of a change."""
     return AuditEvent(
         event_type,
         action,
@@ -119,11 +133,11 @@ def event_of(
         result,
         principal_text(subject.principal) if subject is not None else "",
         reason,
-        session.host,
-        session.listener.name,
+        subject.host if subject is not None else "",
+        subject.listener if subject is not None else "",
         subject.mechanism if subject is not None else "",
-        request_id=context.request_id,
-        details={"client_id": context.client_id, **(details or {})},
+        request_id=request_id,
+        details=details,
     )
 
 
@@ -131,18 +145,9 @@ def first_mention(name: str, result: str, reason: str = "") -> AuditEvent:
     """A topic that the running request makes by naming it (``auto.create.topics.enable``)."""
     request = CURRENT.get()
     subject = request.subject if request is not None else None
-    return AuditEvent(
-        "topic_create",
-        "create",
-        f"topic:{name}",
-        result,
-        principal_text(subject.principal) if subject is not None else "",
-        reason,
-        subject.host if subject is not None else "",
-        subject.listener if subject is not None else "",
-        subject.mechanism if subject is not None else "",
-        request_id=current_request_id(),
-        details={"first_mention": True},
+    details: dict[str, Fact] = {"first_mention": True}
+    return change_event(
+        subject, current_request_id(), "topic_create", "create", _topic(name), result, reason, details
     )
 
 
@@ -164,19 +169,31 @@ def _shown(items: Sequence[Any], text: Callable[[Any], str]) -> list[str]:
     return [*shown, f"and {len(items) - len(shown)} more"]
 
 
+def _named(message: Any, kind: ResourceType) -> list[tuple[str, Any]]:
+    """The resources that a request or an answer lists according to its declaration, each with its entry."""
+    marked = entity_field(message.__class__, ENTITIES[kind])
+    return [(f"{kind.name.lower()}:{marked.name_of(item)}", item) for item in marked.items(message)]
+
+
+def _each(
+    kind: ResourceType,
+    event_type: str,
+    action: str,
+    details: Callable[[Any], dict[str, Fact]] = lambda _item: {},
+    code: Callable[[Any], int] = lambda entry: int(entry.error_code),
+) -> Audited:
+    """For an API that changes each resource it lists, and answers with an entry for each."""
+    return Audited(
+        event_type,
+        action,
+        lambda request, _version: [Change(name, details(item)) for name, item in _named(request, kind)],
+        lambda _request, response, _version: [
+            Outcome(name, code(entry)) for name, entry in _named(response, kind)
+        ],
+    )
+
+
 # -- topics --------------------------------------------------------------------------------------------------
-
-
-def _created(request: Any, _version: int) -> list[Change]:
-    if request.validate_only:
-        return []
-    return [
-        Change(
-            _topic(one.name),
-            {"partitions": one.num_partitions, "configs": [config.name for config in one.configs]},
-        )
-        for one in request.topics
-    ]
 
 
 def _deleted(request: Any, version: int) -> list[Change]:
@@ -185,33 +202,16 @@ def _deleted(request: Any, version: int) -> list[Change]:
     return [Change(_topic(one.name, one.topic_id)) for one in request.topics]
 
 
-def _grown(request: Any, _version: int) -> list[Change]:
-    if request.validate_only:
-        return []
-    return [Change(_topic(one.name), {"partitions": one.count}) for one in request.topics]
-
-
-def _emptied(request: Any, _version: int) -> list[Change]:
-    return [
-        Change(
-            _topic(one.name), {"below": _shown(one.partitions, lambda p: f"{p.partition_index}:{p.offset}")}
-        )
-        for one in request.topics
-    ]
-
-
 def _worst(entries: Sequence[Any]) -> int:
     """The first error of a list; several partitions are one change of one topic."""
     return next((int(one.error_code) for one in entries if one.error_code), 0)
 
 
-CREATE_TOPICS = Audited(
+CREATE_TOPICS = _each(
+    ResourceType.TOPIC,
     "topic_create",
     "create",
-    _created,
-    lambda _request, response, _version: [
-        Outcome(_topic(one.name), int(one.error_code)) for one in response.topics
-    ],
+    lambda topic: {"partitions": topic.num_partitions, "configs": [config.name for config in topic.configs]},
 )
 DELETE_TOPICS = Audited(
     "topic_delete",
@@ -221,21 +221,15 @@ DELETE_TOPICS = Audited(
         Outcome(_topic(one.name, one.topic_id), int(one.error_code)) for one in response.responses
     ],
 )
-CREATE_PARTITIONS = Audited(
-    "topic_alter",
-    "alter",
-    _grown,
-    lambda _request, response, _version: [
-        Outcome(_topic(one.name), int(one.error_code)) for one in response.results
-    ],
+CREATE_PARTITIONS = _each(
+    ResourceType.TOPIC, "topic_alter", "alter", lambda topic: {"partitions": topic.count}
 )
-DELETE_RECORDS = Audited(
+DELETE_RECORDS = _each(
+    ResourceType.TOPIC,
     "records_delete",
     "delete",
-    _emptied,
-    lambda _request, response, _version: [
-        Outcome(_topic(one.name), _worst(one.partitions)) for one in response.topics
-    ],
+    lambda topic: {"below": _shown(topic.partitions, lambda p: f"{p.partition_index}:{p.offset}")},
+    lambda topic: _worst(topic.partitions),
 )
 
 
@@ -251,8 +245,6 @@ def _configured(kind: int, name: str) -> str:
 
 
 def _configs(request: Any, _version: int) -> list[Change]:
-    if request.validate_only:
-        return []
     return [
         Change(
             _configured(one.resource_type, one.resource_name),
@@ -366,21 +358,7 @@ ALTER_USER_SCRAM_CREDENTIALS = Audited(
 # -- groups and the cluster ----------------------------------------------------------------------------------
 
 
-def _reassigned(request: Any, _version: int) -> list[Change]:
-    return [
-        Change(_topic(one.name), {"partitions": _shown(one.partitions, lambda p: str(p.partition_index))})
-        for one in request.topics or ()
-    ]
-
-
-DELETE_GROUPS = Audited(
-    "group_change",
-    "delete",
-    lambda request, _version: [Change(f"group:{name}") for name in request.groups_names],
-    lambda _request, response, _version: [
-        Outcome(f"group:{one.group_id}", int(one.error_code)) for one in response.results
-    ],
-)
+DELETE_GROUPS = _each(ResourceType.GROUP, "group_change", "delete")
 OFFSET_DELETE = Audited(
     "group_change",
     "delete-offsets",
@@ -399,7 +377,7 @@ ELECT_LEADERS = Audited(
     "cluster_change",
     "elect-leaders",
     lambda request, _version: (
-        [Change(_topic(one.topic)) for one in request.topic_partitions or ()] or [Change("cluster")]
+        [Change(name) for name, _ in _named(request, ResourceType.TOPIC)] or [Change("cluster")]
     ),
     lambda request, response, _version: (
         [
@@ -412,7 +390,10 @@ ELECT_LEADERS = Audited(
 ALTER_PARTITION_REASSIGNMENTS = Audited(
     "cluster_change",
     "reassign",
-    _reassigned,
+    lambda request, _version: [
+        Change(name, {"partitions": _shown(topic.partitions, lambda p: str(p.partition_index))})
+        for name, topic in _named(request, ResourceType.TOPIC)
+    ],
     lambda _request, response, _version: (
         [Outcome(_topic(one.name), _worst(one.partitions)) for one in response.responses]
         or [Outcome("cluster", int(response.error_code))]
@@ -464,9 +445,7 @@ ALTER_CLIENT_QUOTAS = Audited(
     "quota_change",
     "alter",
     lambda request, _version: (
-        []
-        if request.validate_only
-        else [
+        [
             Change(
                 _entity(entry.entity),
                 {"quotas": [f"{op.key}={'removed' if op.remove else op.value}" for op in entry.ops]},

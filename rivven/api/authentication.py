@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Open
@@ -32,6 +32,7 @@ from rivven.security.authn.authenticator import (
     Step,
 )
 from rivven.security.authn.sasl import SaslExchange, SaslState
+from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:  # it imports the crypto library, which only listeners that ask for certificates need
     from rivven.security.authn.certificates import CertificateAuthentication
@@ -40,13 +41,6 @@ if TYPE_CHECKING:  # it imports the crypto library, which only listeners that as
 _log = logging.getLogger("rivven.auth")
 
 AUTHENTICATION_RULES = (Open(),)
-
-
-class AuthenticationObserver(Protocol):
-    """What the metrics hear."""
-
-    def authenticated(self, mechanism: str) -> None: ...
-    def authentication_failed(self, mechanism: str) -> None: ...
 
 
 def handshake_failure(_request: Any, _version: int, code: ErrorCode) -> Any:
@@ -82,10 +76,10 @@ def versions_failure(_request: Any, _version: int, code: ErrorCode) -> Any:
 class AuthenticationHandlers:
     """Handles SaslHandshake 0-1, SaslAuthenticate 0-2 and the bare tokens after a handshake v0."""
 
-    def __init__(self, admission: Admission, clock: Clock, observer: AuthenticationObserver) -> None:
+    def __init__(self, admission: Admission, clock: Clock, observer: Metrics) -> None:
         self._admission = admission
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
 
     async def sasl_handshake(self, context: RequestContext, request: Any) -> Any:
         """Choose a mechanism; an unknown one is answered with the list, then the connection closes."""
@@ -99,7 +93,7 @@ class AuthenticationHandlers:
         )
         if exchange.state is SaslState.FAILED:
             session.closing = f"SASL handshake refused: {code.name}"
-            self._observer.authentication_failed("unknown")
+            self._metrics.authentication_failed("unknown")
             session.refuse("unknown", f"the mechanism {request.mechanism!r} is refused: {code.name}")
         return m.SaslHandshakeResponse(error_code=code, mechanisms=mechanisms)
 
@@ -151,7 +145,7 @@ class AuthenticationHandlers:
         first = not session.authenticated
         session.count_on(counted_from_now(self._clock))
         session.become(step, mechanism)
-        self._observer.authenticated(mechanism)
+        self._metrics.authenticated(mechanism)
         if first:
             _log.info(
                 "authenticated %s from %s on %s by %s",
@@ -173,7 +167,7 @@ class AuthenticationHandlers:
     ) -> None:
         """Tell the operator why a login failed, and let the peer wait for its answer."""
         mechanism = exchange.mechanism or "unknown"
-        self._observer.authentication_failed(mechanism)
+        self._metrics.authentication_failed(mechanism)
         session.refuse(mechanism, reason)
         _log.warning(
             "authentication from %s on %s by %s failed: %s",
@@ -205,12 +199,12 @@ class CertificateIdentities:
         certificates: CertificateAuthentication,
         trust: Callable[[], ClientTrust],
         clock: Clock,
-        observer: AuthenticationObserver,
+        observer: Metrics,
     ) -> None:
         self._certificates = certificates
         self._trust = trust
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
 
     def identify(self, session: Session, chain: Sequence[bytes]) -> None:
         """Give the session its identity, or a reason to close (`session.closing`). `chain` is what the client
@@ -242,7 +236,7 @@ class CertificateIdentities:
             self._close(session, step.reason)
             return
         session.become(replace(step, expires_at_ms=ends_ms), CERTIFICATE_MECHANISM)
-        self._observer.authenticated(CERTIFICATE_MECHANISM)
+        self._metrics.authenticated(CERTIFICATE_MECHANISM)
         _log.info(
             "authenticated %s from %s on %s by %s",
             step.principal,
@@ -253,7 +247,7 @@ class CertificateIdentities:
 
     def refuse(self, session: Session, reason: str) -> None:
         """The handshake failed because of the certificate, or because there is none: a login that failed."""
-        self._observer.authentication_failed(CERTIFICATE_MECHANISM)
+        self._metrics.authentication_failed(CERTIFICATE_MECHANISM)
         session.refuse(CERTIFICATE_MECHANISM, reason)
 
     def _close(self, session: Session, reason: str) -> None:

@@ -1,6 +1,6 @@
 """DescribeConfigs (32), AlterConfigs (33), IncrementalAlterConfigs (44), ListConfigResources (74).
 
-One request may name topics and brokers, so every resource is authorised here by its own type (kafka.md 2.8).
+One request may name topics and brokers, so every resource is authorised here by its own type.
 """
 
 from __future__ import annotations

@@ -1,12 +1,9 @@
-"""The only door: every request is decoded, authorised, handled and encoded here.
+"""Translates between Kafka frames and the gate: it decodes a request, charges quotas and encodes the answer.
 
-Order for each request: known API and version? authenticated? decode, apply the row's rules, call the handler,
-add the entries of denied items, encode. Only this module catches `Exception`: an unexpected one becomes the
-API's own UNKNOWN_SERVER_ERROR answer (for Produce the connection closes: -1 makes clients duplicate).
+A connection calls `Dispatch.serve` once for each frame. This module must not decide about rights or audit.
 
-Requests may name 200,000 things, and one thread serves everybody. What is longer than a piece is therefore
-refused by `accept` with `LongRequest` and goes through `accept_long`, which gives the loop back in between.
-So do handlers, and everything else here that loops over what a client sent (`rivven.turns`).
+A request may name 200,000 things, and one thread serves everybody. Every loop over what a client sent
+therefore pauses when its time slice is over (`rivven.turns`).
 """
 
 from __future__ import annotations
@@ -14,19 +11,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from functools import partial
-from typing import Any, Protocol
+from operator import attrgetter
+from typing import Any
 
-from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
-from rivven.api.rules import DENIED_CODES, Filter, Open, Require, Split
+from rivven.api.gate import Gate, NotAuthenticated, Request
+from rivven.api.memory import Lease
+from rivven.api.rules import DENIED_CODES, Open, Permission, Require, Split
 from rivven.api.session import Session
 from rivven.api.table import Row, Table
-from rivven.api.throttling import Busy, Throttling, Usage
+from rivven.api.throttling import Throttling, Timed, Usage
+from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT
-from rivven.audit.sinks import AuditUnavailable
-from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
@@ -38,13 +36,13 @@ from rivven.protocol.codec import (
     write_response_buffers,
     write_response_in_pieces,
 )
-from rivven.protocol.exceptions import ProtocolError, UnsupportedApi
+from rivven.protocol.exceptions import UnsupportedApi
 from rivven.protocol.pieces import emptied, join, pieces
 from rivven.protocol.schema import Struct
 from rivven.protocol.versions import unsupported_version_frame
-from rivven.security.authz.access import Access
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.turns import Turn, Turns
+from rivven.telemetry import Metrics
+from rivven.turns import TimeSlice, Turns
+from rivven.types import CLUSTER_NAME, ResourceType
 
 _log = logging.getLogger("rivven.api")
 
@@ -62,51 +60,91 @@ PRODUCE_PIECE = 100
 PIECES_WAITING = 20
 """Pieces of a long Produce that may wait for the disk together, for one sync answers them all at once."""
 
+PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
+"""The first bytes of a Produce frame."""
+
+_API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs two calls.
+
+PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
+"""Makes an answer. The lease on its memory must be released once it has been sent."""
 
 RawToken = Callable[[Session, bytes], Awaitable[Buffers]]
 
 
-class NotAuthenticated(ProtocolError):
-    """A request that needs an identity came before there was one, or after the session's end."""
-
-
 class LongRequest(Exception):
-    """The request is for `accept_long`."""
+    """The request is for `_accept_long`."""
 
 
-class Observer(Protocol):
-    """What dispatch tells the metrics; every call is O(1)."""
+class KafkaRequest(Request):
+    """A decoded Kafka request, until it is answered."""
 
-    def denied(self, api_key: int) -> None: ...
-    def failed(self, api_key: int) -> None: ...
+    __slots__ = ("_metrics", "context", "denied", "refused", "request", "row", "turn", "usage")
 
+    log = _log
 
-class Call:
-    """One decoded request between `Dispatch.accept` and its answer."""
-
-    __slots__ = ("context", "denied", "early", "request", "row", "turn", "usage")
-
-    def __init__(self, row: Row, context: RequestContext, turn: Turn, request: Any = None) -> None:
+    def __init__(
+        self, row: Row, context: RequestContext, turn: TimeSlice, metrics: Metrics, request: Any = None
+    ) -> None:
         self.row = row
+        self.rules = row.rules
         self.context = context
+        self.access = context.access
         self.turn = turn
         self.request = request
-        self.denied: list[tuple[Split, Any]] | None = None
-        self.early: Any = None
-        """The whole answer, when a `Require` rule refused."""
+        self._metrics = metrics
+        self.denied: list[tuple[Split, list[Any]]] = []
+        """The items that each rule took out of the request."""
+        self.refused: Require | None = None
+        """The rule that refused the whole request."""
         self.usage: Usage | None = None
-        """What is charged to quotas; None while nothing is limited."""
+        """What is charged to quotas, or None while nothing is limited."""
 
-    @property
-    def short(self) -> bool:
-        """Whether it was done so far without a pause, so that its answer is short too."""
-        return self.turn.pieces == 1
+    def __str__(self) -> str:
+        return self.row.key.name
 
+    def resources(self, rule: Permission | Split) -> Iterable[tuple[str, Any]]:
+        if rule.resource_type is ResourceType.CLUSTER:
+            return [(CLUSTER_NAME, None)]
+        marked = self.row.entities[rule.resource_type]
+        if not marked.is_list:
+            return [(getattr(self.request, marked.name), None)]
+        items = getattr(self.request, marked.name) or ()
+        names = items if marked.item_field is None else map(attrgetter(marked.item_field), items)
+        return zip(names, items, strict=True)
 
-def release(call: Call | None) -> None:
-    """Give back the memory of an answer that will not be sent."""
-    if call is not None and call.context.lease is not None:
-        call.context.lease.release()
+    def deny(self, rule: Permission | Split, denied: list[Any], allowed: list[Any]) -> None:
+        self._metrics.denied(self.row.key)
+        if isinstance(rule, Split):
+            self.denied.append((rule, denied))
+            setattr(self.request, self.row.entities[rule.resource_type].name, allowed)
+        else:
+            assert isinstance(rule, Require)
+            self.refused = rule
+
+    def handle(self) -> Awaitable[Any]:
+        assert self.row.handler is not None
+        return self.row.handler(self.context, self.request)
+
+    async def failure(self, error: Exception | None) -> Any:
+        code, reason = ErrorCode.UNKNOWN_SERVER_ERROR, ""
+        if isinstance(error, RivvenError):
+            code, reason = error.code, error.message
+        elif error is not None:
+            self._metrics.failed(self.row.key)
+        return await self.turn.through(_refusing(self, partial(self.row.failure, reason=reason), code))
+
+    async def intents(self) -> list[AuditEvent]:
+        if self.row.audited is None:
+            return []
+        return await self.turn.through(self.row.audited.intents(self.context, self.request))
+
+    async def results(self, answer: Any) -> list[AuditEvent]:
+        assert self.row.audited is not None
+        return await self.turn.through(self.row.audited.results(self.context, self.request, answer))
+
+    def abandoned(self) -> list[AuditEvent]:
+        assert self.row.audited is not None
+        return self.row.audited.abandoned(self.context, self.request)
 
 
 class Dispatch:
@@ -115,28 +153,93 @@ class Dispatch:
     def __init__(
         self,
         table: Table,
-        chain: AuthorizerChain,
+        gate: Gate,
         clock: Clock,
-        observer: Observer,
+        observer: Metrics,
         raw_token: RawToken,
-        trail: AuditTrail | None = None,
         throttling: Throttling | None = None,
     ) -> None:
         self._turns = Turns()
         self._throttling = throttling
-        self._trail = trail
+        self._trail = gate.trail
         self._raw_token = raw_token
         self._rows = table.rows
-        self._chain = chain
+        self._gate = gate
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
 
-    def accept(self, session: Session, frame: memoryview) -> Call | Buffers:
+    def serve(
+        self,
+        session: Session,
+        frame: memoryview,
+        produced: Callable[[Buffers | None], None],
+        mute: Callable[[int], None],
+        failed: Callable[[], None],
+    ) -> PendingAnswer | None:
+        """Serve one frame. Raises ProtocolError when the connection must close.
+
+        A short Produce is appended at once, and None is returned. `produced` gets its answer, possibly before
+        this returns; after an unexpected error, `failed` is called instead. For any other frame, the
+        connection runs what is returned, and starts nothing else meanwhile. `mute` gets the milliseconds
+        for which a client that is over its quota must not be read.
+        """
+        if frame[0:2] != PRODUCE_KEY or session.expects_raw_token:
+            return partial(self._answer, session, frame, mute)
+        try:
+            call = self.accept(session, frame)
+        except LongRequest:
+            return partial(self._answer, session, frame, mute)
+        assert isinstance(call, KafkaRequest)
+        if call.refused is not None:
+            return partial(self._finish, call, mute)
+
+        def respond(response: Any) -> None:
+            try:
+                if throttle_ms := self.settle(call, response):
+                    mute(throttle_ms)
+                produced(None if response is None else self.encode(call, response))
+            except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
+                failed()
+
+        try:
+            if throttle_ms := self.start(call, respond):
+                mute(throttle_ms)
+        except Exception:  # noqa: BLE001 - an error code would make the client send duplicates
+            failed()
+        return None
+
+    async def _answer(
+        self, session: Session, frame: memoryview, mute: Callable[[int], None]
+    ) -> tuple[Buffers | None, Lease | None]:
+        if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
+            return await self._raw_token(session, bytes(frame)), None
+        try:
+            call = self.accept(session, frame)
+        except LongRequest:
+            call = await self._accept_long(session, frame)
+        return await self._finish(call, mute) if isinstance(call, KafkaRequest) else (call, None)
+
+    async def _finish(
+        self, call: KafkaRequest, mute: Callable[[int], None]
+    ) -> tuple[Buffers | None, Lease | None]:
+        try:
+            response = await self.perform(call)
+            if throttle_ms := self.settle(call, response):
+                mute(throttle_ms)
+            if call.turn.pieces == 1:  # It needed no pause so far, so its answer is short too.
+                return self.encode(call, response), call.context.lease
+            return await self._encode_long(call, response), call.context.lease
+        except BaseException:
+            if call.context.lease is not None:
+                call.context.lease.release()
+            raise
+
+    def accept(self, session: Session, frame: memoryview) -> KafkaRequest | Buffers:
         """Decode and authorise one frame.
 
         Returns the call to perform, or the finished answer of an ApiVersions request that is too new.
         Raises ProtocolError when the connection must close (unknown API, malformed body, no identity), and
-        LongRequest for what `accept_long` takes.
+        LongRequest for what `_accept_long` takes.
         """
         started = time.perf_counter()
         call, position = self._opened(session, frame)
@@ -153,12 +256,13 @@ class Dispatch:
                 call.request = ended.value
             else:
                 raise LongRequest
-        for _ in self._authorising(call):
+        for _ in self._gate.authorize(call):
             pass
-        self._begin_usage(call, time.perf_counter() - started)
+        if self._throttling is not None and self._throttling.active:
+            self._begin_usage(call, time.perf_counter() - started)
         return call
 
-    async def accept_long(self, session: Session, frame: memoryview) -> Call | Buffers:
+    async def _accept_long(self, session: Session, frame: memoryview) -> KafkaRequest | Buffers:
         """As `accept`, for a request of any length, with pauses for others."""
         call, position = self._opened(session, frame)
         if call is None:
@@ -169,11 +273,11 @@ class Dispatch:
         call.request = await turn.through(
             parse_request_in_pieces(context.api_key, context.api_version, frame, position)
         )
-        await turn.through(self._authorising(call))
+        await turn.through(self._gate.authorize(call))
         self._begin_usage(call, turn.busy_s)
         return call
 
-    def _opened(self, session: Session, frame: memoryview) -> tuple[Call | None, int]:
+    def _opened(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
         """The call without its request, and where in the frame that begins; None for an ApiVersions request
         that is too new."""
         header, position = parse_request_header(frame)
@@ -184,29 +288,26 @@ class Dispatch:
         if row is None:
             raise UnsupportedApi(f"API key {header.api_key} is not offered")
         subject = session.subject_of(header.client_id or "")
-        is_open = type(row.rules[0]) is Open
         exchange = session.exchange
         if exchange is not None and not exchange.permits(header.api_key):
             raise NotAuthenticated(f"{row.key.name} is not legal before authentication has succeeded")
-        if not is_open:
-            if subject is None:
-                raise NotAuthenticated(f"{row.key.name} without an identity")
-            if session.over:
-                raise NotAuthenticated(f"{row.key.name} after the session expired")
+        access = self._gate.access(row.rules[0], subject, _API_NAMES[row.key])
+        if access.subject is not None and session.over:
+            raise NotAuthenticated(f"{row.key.name} after the session expired")
         context = RequestContext(
             header.api_key,
             header.api_version,
             header.correlation_id,
             header.client_id,
             session,
-            Access(None if is_open else subject, self._chain),
+            access,
             now_ms,
         )
         who = subject.principal if subject is not None else session.host
         CURRENT.set(context)  # decisions and handlers of this request are audited under its number
-        return Call(row, context, self._turns.begin(who)), position
+        return KafkaRequest(row, context, self._turns.begin(who), self._metrics), position
 
-    def _begin_usage(self, call: Call, busy_s: float) -> None:
+    def _begin_usage(self, call: KafkaRequest, busy_s: float) -> None:
         if self._throttling is not None and type(call.row.rules[0]) is not Open:
             usage = call.usage = self._throttling.begin(call.row.key, call.request)
             if usage is not None:
@@ -220,23 +321,19 @@ class Dispatch:
         self._trail.when_room(resume)
         return True
 
-    async def perform(self, call: Call) -> Any:
+    async def perform(self, call: KafkaRequest) -> Any:
         """Run the handler of a call and return its response struct. Of Produce only long requests come here;
         their response may be None."""
-        if call.early is not None:
-            return call.early
-        if call.row.start is not None:
+        if call.refused is not None:
+            code = DENIED_CODES[call.refused.resource_type]
+            work = call.turn.through(_refusing(call, call.refused.denied, code))
+        elif call.row.start is not None:
             return await self._produced(call)
-        if call.usage is not None:
-            return await Busy(self._performed(call), call.usage)
-        return await self._performed(call)
+        else:
+            work = self._gate.perform(call)
+        return await (work if call.usage is None else Timed(work, call.usage))
 
-    async def _performed(self, call: Call) -> Any:
-        if call.row.audited is not None and self._trail is not None:
-            return await self._recorded(call, call.row.audited, self._trail)
-        return await self._handled(call)
-
-    async def _produced(self, call: Call) -> Any:
+    async def _produced(self, call: KafkaRequest) -> Any:
         """Begin a long Produce a piece after the other, in its order, then wait for all answers."""
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[Any]] = []
@@ -246,7 +343,7 @@ class Dispatch:
                 turn.again()
             answer: asyncio.Future[Any] = loop.create_future()
             answers.append(answer)
-            part = Call(call.row, call.context, turn, piece)
+            part = KafkaRequest(call.row, call.context, turn, self._metrics, piece)
             part.usage = call.usage
             self.start(part, partial(_answered, answer))
             if turn.over():
@@ -260,57 +357,7 @@ class Dispatch:
                 await turn.next()
         return response
 
-    async def _recorded(self, call: Call, audited: Audited, trail: AuditTrail) -> Any:
-        """Run the handler of a change between the audit trail's two records of it."""
-        context, request, turn = call.context, call.request, call.turn
-        intents = await turn.through(audited.intents(context, request))
-        if not intents:
-            return await self._handled(call)
-        try:
-            await trail.intent(*intents)
-        except AuditUnavailable as error:
-            _log.error("%s is refused: %s", call.row.key.name, error)
-            return await self._failed(call, error.code, error.message)
-        finished = False
-        try:
-            response = await self._handled(call)
-            finished = True
-        finally:
-            if not finished:
-                for event in audited.abandoned(context, request):
-                    trail.event(event)
-        try:
-            await trail.result(*await turn.through(audited.results(context, request, response)))
-        except AuditUnavailable as error:
-            # The change is made and the intent is recorded; a client told otherwise would try again.
-            _log.error("the result of %s is not recorded yet: %s", call.row.key.name, error)
-        return response
-
-    async def _handled(self, call: Call) -> Any:
-        row, context = call.row, call.context
-        assert row.handler is not None
-        try:
-            response = await row.handler(context, call.request)
-        except RivvenError as error:
-            _log.info("%s failed: %s", row.key.name, error)
-            response = await self._failed(call, error.code, error.message)
-        except Exception:  # noqa: BLE001 - the one place where the last resort stands
-            _log.exception("unexpected error in %s", row.key.name)
-            self._observer.failed(row.key)
-            response = await self._failed(call, ErrorCode.UNKNOWN_SERVER_ERROR)
-        if Filter in map(type, row.rules) and not context.access.used:
-            _log.error("%s answered without asking for authorisation", row.key.name)
-            response = await self._failed(call, ErrorCode.UNKNOWN_SERVER_ERROR)
-        return response
-
-    async def _failed(self, call: Call, code: ErrorCode, reason: str = "") -> Any:
-        return await call.turn.through(_refusing(call, partial(call.row.failure, reason=reason), code))
-
-    async def raw_token(self, session: Session, frame: memoryview) -> Buffers:
-        """A bare SASL token after a handshake v0. Raises ProtocolError when it is refused."""
-        return await self._raw_token(session, bytes(frame))
-
-    def start(self, call: Call, respond: Callable[[Any], None]) -> int:
+    def start(self, call: KafkaRequest, respond: Callable[[Any], None]) -> int:
         """Begin a Produce call; `respond` gets the response (or None) once, maybe before this returns.
 
         Returns the milliseconds its connection must be silent for from now on.
@@ -322,12 +369,12 @@ class Dispatch:
             call.row.start(call.context, call.request, respond)
             return 0
         started = time.perf_counter()
-        silence_ms = self._throttling.charge_produced(call.context, call.usage, call.request)
+        throttle_ms = self._throttling.charge_produced(call.context, call.usage, call.request)
         call.row.start(call.context, call.request, respond)
         call.usage.busy_s += time.perf_counter() - started
-        return silence_ms
+        return throttle_ms
 
-    def settle(self, call: Call, response: Any) -> int:
+    def settle(self, call: KafkaRequest, response: Any) -> int:
         """Charge a finished call to the quotas, before `encode`; returns the milliseconds its connection must
         be silent for, which the answer says too. A Produce without an answer cannot say that it was denied,
         but by closing."""
@@ -335,19 +382,20 @@ class Dispatch:
             call.context.session.closing = "produce with acks=0 was denied"
         if call.usage is None or self._throttling is None:
             return 0
-        silence_ms = self._throttling.charge(call.context, call.usage, call.request, response)
-        if silence_ms and hasattr(response, "throttle_time_ms"):
-            response.throttle_time_ms = silence_ms
-        return silence_ms
+        throttle_ms = self._throttling.charge(call.context, call.usage, call.request, response)
+        if throttle_ms and hasattr(response, "throttle_time_ms"):
+            response.throttle_time_ms = throttle_ms
+        return throttle_ms
 
-    def encode(self, call: Call, response: Any) -> Buffers:
+    def encode(self, call: KafkaRequest, response: Any) -> Buffers:
         """The answer's buffers, size prefix and header included."""
         context = call.context
-        for _ in self._denying(call, response):
-            pass
+        if call.denied:
+            for _ in self._denying(call, response):
+                pass
         return write_response_buffers(context.api_key, context.api_version, response, context.correlation_id)
 
-    async def encode_long(self, call: Call, response: Any) -> Buffers | None:
+    async def _encode_long(self, call: KafkaRequest, response: Any) -> Buffers | None:
         """As `encode`, for an answer of any length, with pauses for others; the request is used up. None is
         the answer of a Produce with acks=0."""
         if response is None:
@@ -362,50 +410,26 @@ class Dispatch:
         )
         for used in (response, call.request):
             await turn.through(emptied(used))
-        while call.denied:
-            del call.denied[-FREED_AT_ONCE:]
-            if turn.over():
-                await turn.next()
+        for _, items in call.denied:
+            while items:
+                del items[-FREED_AT_ONCE:]
+                if turn.over():
+                    await turn.next()
         return buffers
 
-    def _denying(self, call: Call, response: Any) -> Generator[None, None, None]:
+    def _denying(self, call: KafkaRequest, response: Any) -> Generator[None, None, None]:
         """Add the entries of denied items; yields wherever there may be a pause."""
         version = call.context.api_version
-        for rule, item in call.denied or ():
+        for rule, items in call.denied:
             code = DENIED_CODES[rule.resource_type]
-            for part in pieces(item) if isinstance(item, Struct) else (item,):
-                rule.deny(response, part, version, code)
-                yield
-
-    def _authorising(self, call: Call) -> Generator[None, None, None]:
-        """Apply the row's rules; yields wherever there may be a pause."""
-        access, request, version = call.context.access, call.request, call.context.api_version
-        for rule in call.row.rules:
-            if type(rule) is Split:
-                if rule.unless is not None and access.probe_cluster(rule.unless):
-                    continue
-                kept = []
-                denied = []
-                for name, item in rule.items(request, version):
-                    if access.allowed(rule.operation, rule.resource_type, name):
-                        kept.append(item)
-                    else:
-                        denied.append((rule, item))
+            for item in items:
+                for part in pieces(item) if isinstance(item, Struct) else (item,):
+                    rule.deny(response, part, version, code)
                     yield
-                if denied:
-                    call.denied = [*(call.denied or ()), *denied]
-                    self._observer.denied(call.row.key)
-                    rule.keep(request, version, kept)
-            elif type(rule) is Require and not access.allowed(
-                rule.operation, rule.resource_type, rule.name(request)
-            ):
-                self._observer.denied(call.row.key)
-                call.early = yield from _refusing(call, rule.denied, DENIED_CODES[rule.resource_type])
-                return
 
 
 def _refusing(
-    call: Call, refusal: Callable[[Any, int, ErrorCode], Any], code: ErrorCode
+    call: KafkaRequest, refusal: Callable[[Any, int, ErrorCode], Any], code: ErrorCode
 ) -> Generator[None, None, Any]:
     """The answer that says `code` about everything that was asked, made in pieces."""
     version = call.context.api_version

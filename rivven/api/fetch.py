@@ -21,6 +21,7 @@ from rivven.protocol import messages as m
 from rivven.replication.partition import Partition
 from rivven.replication.replicas import Replicas
 from rivven.replication.waiting import FetchWaiter
+from rivven.telemetry import Metrics
 from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
@@ -66,13 +67,6 @@ class NamedTopic(Protocol):
     def name(self) -> str: ...
 
 
-class FetchObserver(Protocol):
-    """What the metrics hear."""
-
-    def fetched(self, size: int) -> None: ...
-    def denied(self, api_key: int) -> None: ...
-
-
 class _Wanted:
     """One readable partition of a fetch."""
 
@@ -108,14 +102,14 @@ class FetchHandler:
         sessions: FetchSessions,
         budget: MemoryBudget,
         fetch_bytes_max: int,
-        observer: FetchObserver,
+        observer: Metrics,
     ) -> None:
         self._replicas = replicas
         self._topics_by_id = topics_by_id
         self._sessions = sessions
         self._budget = budget
         self._fetch_bytes_max = fetch_bytes_max
-        self._observer = observer
+        self._metrics = observer
 
     async def fetch(self, context: RequestContext, request: Any) -> Any:
         """Answer when min_bytes are there, something is wrong, or max_wait_ms passed."""
@@ -172,7 +166,7 @@ class FetchHandler:
             if turn.over():
                 await turn.next()
         if denied:
-            self._observer.denied(context.api_key)
+            self._metrics.denied(context.api_key)
         if (
             wanted
             and not answer_now
@@ -299,7 +293,7 @@ class FetchHandler:
             if turn.over():
                 await turn.next()
         lease.settle(used)
-        self._observer.fetched(used)
+        self._metrics.fetched(used)
 
     async def _read_one(self, want: _Wanted, left: int, *, at_least_one: bool) -> int:
         partition, entry = want.partition, want.entry

@@ -11,7 +11,7 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
-from rivven.api.rules import Filter, Require, Rule, Split, keep_list, list_items
+from rivven.api.rules import Filter, Require, Rule, Split
 from rivven.coordinator.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
 from rivven.coordinator.events import CommittedOffset
 from rivven.coordinator.service import GroupCoordinator
@@ -38,11 +38,6 @@ OFFSETS_AT_ONCE = 500
 
 
 # -- who may ------------------------------------------------------------------------------------------------
-
-
-def _group_id(request: Any) -> str:
-    group_id: str = request.group_id
-    return group_id
 
 
 def _commit_failed(request: Any, _version: int, code: ErrorCode) -> Any:
@@ -79,22 +74,16 @@ def offset_fetch_failed(request: Any, version: int, code: ErrorCode) -> Any:
 
 
 def _topics(operation: Operation, deny: Callable[[Any, Any, int, ErrorCode], None]) -> Split:
-    return Split(
-        operation,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=deny,
-    )
+    return Split(operation, ResourceType.TOPIC, deny=deny)
 
 
 OFFSET_COMMIT_RULES: tuple[Rule, ...] = (
-    Require(Operation.READ, ResourceType.GROUP, denied=_commit_failed, name=_group_id),
+    Require(Operation.READ, ResourceType.GROUP, denied=_commit_failed),
     _topics(Operation.READ, _deny_commit),
 )
 OFFSET_FETCH_RULES: tuple[Rule, ...] = (Filter(),)
 OFFSET_DELETE_RULES: tuple[Rule, ...] = (
-    Require(Operation.DELETE, ResourceType.GROUP, denied=_delete_failed, name=_group_id),
+    Require(Operation.DELETE, ResourceType.GROUP, denied=_delete_failed),
     _topics(Operation.READ, _deny_delete),
 )
 

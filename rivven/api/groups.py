@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import logging
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
-from rivven.api.rules import Filter, Require, Rule, Split, keep_list
+from rivven.api.rules import Filter, Require, Rule, Split
 from rivven.coordinator.commands import (
     DeleteGroup,
     DescribeGroup,
@@ -68,13 +68,8 @@ _NOT_FOUND_TEXT = "the group does not exist"
 # -- who may ------------------------------------------------------------------------------------------------
 
 
-def _group_id(request: Any) -> str:
-    group_id: str = request.group_id
-    return group_id
-
-
 def _read_group(denied: Callable[[Any, int, ErrorCode], Any]) -> tuple[Rule, ...]:
-    return (Require(Operation.READ, ResourceType.GROUP, denied=denied, name=_group_id),)
+    return (Require(Operation.READ, ResourceType.GROUP, denied=denied),)
 
 
 def find_coordinator_failed(request: Any, version: int, code: ErrorCode) -> Any:
@@ -105,15 +100,6 @@ def _leave_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
     return m.LeaveGroupResponse(error_code=code)
 
 
-def _named(attribute: str) -> Callable[[Any, int], Iterator[tuple[str, Any]]]:
-    """`items` of a request whose list attribute holds the names themselves."""
-
-    def items(request: Any, _version: int) -> Iterator[tuple[str, Any]]:
-        return ((name, name) for name in getattr(request, attribute))
-
-    return items
-
-
 def _deny_describe(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
     response.groups.append(_Described(error_code=code, group_id=item))
 
@@ -129,23 +115,9 @@ LEAVE_GROUP_RULES = _read_group(_leave_failed)
 SYNC_GROUP_RULES = _read_group(_sync_failed)
 LIST_GROUPS_RULES: tuple[Rule, ...] = (Filter(),)
 DESCRIBE_GROUPS_RULES: tuple[Rule, ...] = (
-    Split(
-        Operation.DESCRIBE,
-        ResourceType.GROUP,
-        items=_named("groups"),
-        keep=keep_list("groups"),
-        deny=_deny_describe,
-    ),
+    Split(Operation.DESCRIBE, ResourceType.GROUP, deny=_deny_describe),
 )
-DELETE_GROUPS_RULES: tuple[Rule, ...] = (
-    Split(
-        Operation.DELETE,
-        ResourceType.GROUP,
-        items=_named("groups_names"),
-        keep=keep_list("groups_names"),
-        deny=_deny_delete,
-    ),
-)
+DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GROUP, deny=_deny_delete),)
 
 
 # -- handlers -----------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.fetch import check_leader_epoch
-from rivven.api.rules import Split, keep_list, list_items
+from rivven.api.rules import Split
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.protocol import messages as m
 from rivven.replication.partition import Partition
@@ -21,7 +21,7 @@ EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
 
 _SPECIAL_SINCE = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9}
-"""Special timestamps and the version that introduced each (kafka.md section 1, row 2)."""
+"""Special timestamps and the version that introduced each."""
 
 _Offset = m.ListOffsetsResponse.ListOffsetsPartitionResponse
 _OffsetTopic = m.ListOffsetsResponse.ListOffsetsTopicResponse
@@ -39,22 +39,12 @@ def _deny_epochs(response: Any, item: Any, _version: int, code: ErrorCode) -> No
     response.topics.append(_EpochTopic(topic=item.topic, partitions=entries))
 
 
-LIST_OFFSETS_RULES = (
-    Split(
-        Operation.DESCRIBE,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=_deny_offsets,
-    ),
-)
+LIST_OFFSETS_RULES = (Split(Operation.DESCRIBE, ResourceType.TOPIC, deny=_deny_offsets),)
 
 OFFSET_FOR_LEADER_EPOCH_RULES = (
     Split(
         Operation.DESCRIBE,
         ResourceType.TOPIC,
-        items=list_items("topics", "topic"),
-        keep=keep_list("topics"),
         deny=_deny_epochs,
         unless=Operation.CLUSTER_ACTION,
     ),

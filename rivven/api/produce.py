@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Split, keep_list, list_items
+from rivven.api.rules import Split
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.workers import WorkerPool
 from rivven.log.writer import Appended
@@ -48,15 +48,7 @@ def _deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
     response.responses.append(_TopicEntry(name=item.name, partition_responses=entries))
 
 
-PRODUCE_RULES = (
-    Split(
-        Operation.WRITE,
-        ResourceType.TOPIC,
-        items=list_items("topic_data", "name"),
-        keep=keep_list("topic_data"),
-        deny=_deny,
-    ),
-)
+PRODUCE_RULES = (Split(Operation.WRITE, ResourceType.TOPIC, deny=_deny),)
 
 
 class _Pending:

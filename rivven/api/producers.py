@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter, Split, keep_list, list_items
+from rivven.api.rules import Filter, Split
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
@@ -39,15 +39,7 @@ def _deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
 
 
 INIT_PRODUCER_ID_RULES = (Filter(),)
-DESCRIBE_PRODUCERS_RULES = (
-    Split(
-        Operation.READ,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=_deny,
-    ),
-)
+DESCRIBE_PRODUCERS_RULES = (Split(Operation.READ, ResourceType.TOPIC, deny=_deny),)
 
 
 class ProducerHandlers:

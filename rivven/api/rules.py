@@ -1,20 +1,13 @@
-"""The authorisation rules an API table row can state; `dispatch` applies them.
+"""The authorisation rules that a Kafka API or a route of the Admin API can state. Pure: `gate` applies them.
 
-A row has a tuple of rules, applied in order:
-
-* `Open()`      no permission needed (SaslHandshake, ApiVersions, SaslAuthenticate).
-* `Require`     one permission for the whole request; denied -> `denied(request, version, code)` is the
-answer.
-* `Split`       one permission per named item; denied items are taken out before the handler runs and given
-                their error entry in its response afterwards.
-* `Filter()`    the handler asks `ctx.access` itself (hiding, several resource types); dispatch fails the
-                request if it never did.
+A rule of a Kafka API states only the type of its resource. The names come from the field that the request's
+declaration marks with ``entity=``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 from rivven.errors import ErrorCode
@@ -29,65 +22,77 @@ DENIED_CODES = {
 }
 """The error a client gets per resource type it may not use."""
 
-
-def _cluster(_request: Any) -> str:
-    return CLUSTER_NAME
+ENTITIES = {
+    ResourceType.TOPIC: "topicName",
+    ResourceType.GROUP: "groupId",
+    ResourceType.TRANSACTIONAL_ID: "transactionalId",
+}
+"""The ``entity=`` mark of the fields that name a resource of each type."""
 
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """No permission: only what must work before authentication."""
+    """No identity is needed. This is only for logging in and for probes that answer yes or no."""
+
+    why: str = ""
+
+    def __str__(self) -> str:
+        return "nobody has to log in"
+
+
+@dataclass(frozen=True, slots=True)
+class Self_:
+    """Callers who have logged in may ask about themselves."""
+
+    why: str
+
+    def __str__(self) -> str:
+        return "any user"
 
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """The handler filters by `ctx.access`; not using it is a bug that fails the request."""
+    """The handler asks its `access`, and the request fails if it never does. `what` is for the manual."""
+
+    what: str = ""
+
+    def __str__(self) -> str:
+        return self.what
 
 
 @dataclass(frozen=True, slots=True)
-class Require:
-    """The whole request needs `operation` on one resource (the cluster unless `name` extracts another)."""
+class Permission:
+    """The whole request needs `operation` on one resource. A `name` in braces is a parameter of the path."""
 
     operation: Operation
-    resource_type: ResourceType
-    denied: Callable[[Any, int, ErrorCode], Any]
-    name: Callable[[Any], str] = _cluster
+    resource_type: ResourceType = ResourceType.CLUSTER
+    name: str = CLUSTER_NAME
+
+    def __str__(self) -> str:
+        what = self.resource_type.name.lower().replace("_", "-")
+        on = "the cluster" if self.resource_type is ResourceType.CLUSTER else f"{what} {self.name}"
+        return f"{self.operation.name.lower().replace('_', '-')} on {on}"
+
+
+@dataclass(frozen=True, slots=True)
+class Require(Permission):
+    """The `Permission` of a Kafka API. `denied(request, version, code)` builds the answer that refuses."""
+
+    denied: Callable[[Any, int, ErrorCode], Any] = field(kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """Every item needs `operation` on the resource it names.
+    """Every item needs `operation` on the resource it names, and the handler sees only the allowed items.
 
-    `items(request, version)` lists (resource name, item); `keep(request, version, items)` leaves only those
-    items in the request; `deny(response, item, version, code)` adds the entry of a denied one.
-    `unless` is a cluster-wide permission that covers every item (Create and Delete on the cluster).
+    `deny(response, item, version, code)` adds the entry of a denied item to the answer. `unless` is a
+    permission on the cluster that covers every item.
     """
 
     operation: Operation
     resource_type: ResourceType
-    items: Callable[[Any, int], Iterable[tuple[str, Any]]]
-    keep: Callable[[Any, int, list[Any]], None]
     deny: Callable[[Any, Any, int, ErrorCode], None]
     unless: Operation | None = None
 
 
-Rule = Open | Filter | Require | Split
-
-
-def list_items(attribute: str, name: str) -> Callable[[Any, int], Iterable[tuple[str, Any]]]:
-    """`items` of the common shape: a list attribute whose elements carry the resource name."""
-
-    def items(request: Any, _version: int) -> Iterable[tuple[str, Any]]:
-        named = getattr(request, attribute)
-        return ((getattr(item, name), item) for item in named) if named else []
-
-    return items
-
-
-def keep_list(attribute: str) -> Callable[[Any, int, list[Any]], None]:
-    """`keep` of the common shape: replace the list attribute."""
-
-    def keep(request: Any, _version: int, items: list[Any]) -> None:
-        setattr(request, attribute, items)
-
-    return keep
+Rule = Open | Self_ | Filter | Permission | Split

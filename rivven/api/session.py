@@ -76,7 +76,7 @@ class Session:
 
     @property
     def expects_raw_token(self) -> bool:
-        """After SaslHandshake v0 the next frames are bare SASL tokens (kafka.md 2.7)."""
+        """After SaslHandshake v0 the next frames are bare SASL tokens."""
         return self.exchange is not None and self.exchange.raw_tokens
 
     def subject_of(self, client_id: str) -> Subject | None:

@@ -5,17 +5,20 @@ The rows themselves are built in `catalogue` from the handlers that `app` constr
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
 from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter, Open, Require, Rule, Split
+from rivven.api.rules import ENTITIES, Filter, Open, Require, Rule, Split
 from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS, ApiKey
-from rivven.protocol.messages import RESPONSES
+from rivven.protocol.entities import EntityField, entity_field
+from rivven.protocol.messages import REQUESTS, RESPONSES
 from rivven.protocol.schema import Struct
+from rivven.types import ResourceType
 
 Handler = Callable[[RequestContext, Any], Awaitable[Any]]
 Respond = Callable[[Any], None]
@@ -77,6 +80,16 @@ class Row:
     start: Starter | None = None
     failed: Failure | None = None
     audited: Audited | None = None
+    entities: dict[ResourceType, EntityField] = dataclasses.field(init=False, default_factory=dict)
+    """Where the request names the resources that the rules are about."""
+
+    def __post_init__(self) -> None:
+        for rule in self.rules:
+            if isinstance(rule, Require | Split) and rule.resource_type is not ResourceType.CLUSTER:
+                marked = entity_field(REQUESTS[self.key], ENTITIES[rule.resource_type])
+                if marked.is_list is not isinstance(rule, Split):
+                    raise ValueError(f"{self.key.name}: a list needs Split, and a single name needs Require")
+                self.entities[rule.resource_type] = marked
 
     def failure(self, request: Any, version: int, code: ErrorCode, reason: str = "") -> Any:
         """The response of this API that says `code` about everything that was asked, and of a change why."""
@@ -94,7 +107,7 @@ class Row:
         response = RESPONSES[self.key]()
         for rule in self.rules:
             if isinstance(rule, Split):
-                for _, item in rule.items(request, version):
+                for item in self.entities[rule.resource_type].items(request):
                     rule.deny(response, item, version, code)
         return response
 

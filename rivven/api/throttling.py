@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import Any, Protocol
+from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.clock import Clock
 from rivven.protocol.api import ApiKey
 from rivven.security.quotas import FETCH_BYTES, MUTATIONS, PRODUCE_BYTES, REQUEST_PERCENT, Quotas
+from rivven.telemetry import Metrics
 
 GROUP_APIS = frozenset(
     {
@@ -28,7 +29,7 @@ GROUP_APIS = frozenset(
 """Clients send these on a connection of their own, which must not be silent for long: members that are not
 heard of lose their partitions, and everybody else in the group works for that."""
 
-GROUP_SILENCE_MS_MAX = 1000
+GROUP_THROTTLE_MS_MAX = 1000
 """A third of a usual heartbeat interval, and what Kafka's request quota waits at most."""
 
 TOPIC_CHARACTERS_KEPT = 250
@@ -39,36 +40,34 @@ PartitionsOf = Callable[[str], int]
 """Partitions of a topic by name, 0 when there is none."""
 
 
-class ThrottleObserver(Protocol):
-    """What the metrics hear."""
-
-    def throttled(self, quota: str, seconds: float) -> None: ...
-
-
 class Usage:
     """What one request used so far."""
 
-    __slots__ = ("busy_s", "mutations", "silence_ms")
+    __slots__ = ("busy_s", "mutations", "throttle_ms")
 
     def __init__(self) -> None:
         self.busy_s = 0.0
         """Seconds the broker's loop worked on it; waiting does not count."""
         self.mutations = 0
         """Partitions created or deleted."""
-        self.silence_ms = 0
+        self.throttle_ms = 0
         """What was charged before the request was handled."""
 
 
 class Throttling:
     """Measures and charges; belongs to the event loop."""
 
-    def __init__(
-        self, quotas: Quotas, clock: Clock, observer: ThrottleObserver, partitions_of: PartitionsOf
-    ) -> None:
+    def __init__(self, quotas: Quotas, clock: Clock, observer: Metrics, partitions_of: PartitionsOf) -> None:
         self._quotas = quotas
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
         self._partitions_of = partitions_of
+        self.active = quotas.active
+        """Whether anything is limited. It is a plain attribute because every request reads it."""
+
+    def refresh(self) -> None:
+        """Must be called whenever the stored quotas may have changed."""
+        self.active = self._quotas.active
 
     def begin(self, api_key: int, request: Any) -> Usage | None:
         """Start to measure an authorised request; None while nothing is limited."""
@@ -93,8 +92,8 @@ class Throttling:
             _produced(request),
             self._clock.monotonic(),
         )
-        usage.silence_ms = self._longest(waits)
-        return usage.silence_ms
+        usage.throttle_ms = self._longest(waits)
+        return usage.throttle_ms
 
     def charge(self, context: RequestContext, usage: Usage, request: Any, response: Any) -> int:
         """Charge a finished request; returns the milliseconds its connection must be silent."""
@@ -117,14 +116,14 @@ class Throttling:
             waits.append(
                 (REQUEST_PERCENT, quotas.use(REQUEST_PERCENT, user, client_id, usage.busy_s * 100, now))
             )
-        silence_ms = max(usage.silence_ms, self._longest(waits))
-        return min(silence_ms, GROUP_SILENCE_MS_MAX) if context.api_key in GROUP_APIS else silence_ms
+        throttle_ms = max(usage.throttle_ms, self._longest(waits))
+        return min(throttle_ms, GROUP_THROTTLE_MS_MAX) if context.api_key in GROUP_APIS else throttle_ms
 
     def _longest(self, waits: list[tuple[str, float]]) -> int:
         quota, longest = max(waits, key=lambda wait: wait[1])
         if longest <= 0:
             return 0
-        self._observer.throttled(quota, longest)
+        self._metrics.throttled(quota, longest)
         return max(1, round(longest * 1000))
 
     def _bytes(
@@ -176,7 +175,7 @@ def _by_topic(sizes: Iterable[tuple[str, int]]) -> dict[str, int]:
     return topics
 
 
-class Busy:
+class Timed:
     """Awaits something and adds the time between its suspensions to a usage."""
 
     def __init__(self, awaited: Awaitable[Any], usage: Usage) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
-from rivven.api.rules import Filter, Split, keep_list, list_items
+from rivven.api.rules import Filter, Split
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.retention import delete_records_before
 from rivven.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
@@ -21,7 +21,7 @@ from rivven.metadata.service import NULL_UUID, MetadataService
 from rivven.metadata.topics import Topic, TopicsView
 from rivven.protocol import messages as m
 from rivven.replication.replicas import Replicas
-from rivven.turns import Turn, this_turn
+from rivven.turns import TimeSlice, this_turn
 from rivven.types import Operation, ResourceType
 
 _Created = m.CreateTopicsResponse.CreatableTopicResult
@@ -73,31 +73,13 @@ CREATE_TOPICS_RULES = (
     Split(
         Operation.CREATE,
         ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
         deny=_deny_creation,
         unless=Operation.CREATE,
     ),
 )
 DELETE_TOPICS_RULES = (Filter(),)  # topics may be named by id, and the names of ids are not everybody's
-CREATE_PARTITIONS_RULES = (
-    Split(
-        Operation.ALTER,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=_deny_growth,
-    ),
-)
-DELETE_RECORDS_RULES = (
-    Split(
-        Operation.DELETE,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=_deny_shrinking,
-    ),
-)
+CREATE_PARTITIONS_RULES = (Split(Operation.ALTER, ResourceType.TOPIC, deny=_deny_growth),)
+DELETE_RECORDS_RULES = (Split(Operation.DELETE, ResourceType.TOPIC, deny=_deny_shrinking),)
 
 
 def _named_for_deletion(request: Any, version: int) -> Iterator[tuple[str | None, Any]]:
@@ -329,7 +311,7 @@ class TopicHandlers:
         return await delete_records_before(partition.log, offset)
 
 
-async def _by_name(turn: Turn, items: list[Any]) -> tuple[list[Any], list[str]]:
+async def _by_name(turn: TimeSlice, items: list[Any]) -> tuple[list[Any], list[str]]:
     """Items whose name occurs once, and the names that occur more often."""
     counts: Counter[str] = Counter()
     unique: list[Any] = []

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from rivven import __version__
+from rivven.api.gate import Gate
 from rivven.api.tokens import TokenService
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
@@ -180,11 +181,10 @@ class Administration:
 
         def build() -> AsgiApplication:
             from rivven.http.admin.application import build_application
-            from rivven.http.admin.audit import RouteAudit
             from rivven.http.admin.authentication import RequestAuthentication
             from rivven.http.admin.catalogue import all_routes
+            from rivven.http.admin.dispatch import AdminDispatch
             from rivven.http.admin.document import OpenApiDocument
-            from rivven.http.admin.guard import Guard
 
             authentication = RequestAuthentication(
                 admission,
@@ -198,9 +198,9 @@ class Administration:
             )
             document = OpenApiDocument()
             trail = services.audit.trail
-            guard = Guard(authentication, services.chain, services.clock, RouteAudit(trail))
+            dispatch = AdminDispatch(authentication, Gate(services.chain, trail), services.clock)
             rows = all_routes(services, document)
-            return build_application(rows, guard, document, config.admin_names, __version__)
+            return build_application(rows, dispatch, document, config.admin_names, __version__)
 
         return build
 

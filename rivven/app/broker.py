@@ -18,6 +18,7 @@ from rivven.api.authentication import CertificateIdentities
 from rivven.api.catalogue import build_table
 from rivven.api.credentials import CredentialHandlers
 from rivven.api.dispatch import Dispatch
+from rivven.api.gate import Gate
 from rivven.api.memory import MemoryBudget
 from rivven.app.administration import Administration
 from rivven.app.audit_signing import AuditSigning
@@ -29,11 +30,10 @@ from rivven.app.failures import address_failure
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import open_groups
 from rivven.app.handlers import build_handlers
-from rivven.app.limiting import Limiting, connections_max, record_limits
+from rivven.app.limiting import Limiting, build_admission, record_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
-from rivven.app.network import Network, asks_for_certificates, whole
+from rivven.app.network import Network, asks_for_certificates
 from rivven.app.oidc import start_oidc
-from rivven.app.process import descriptor_limit
 from rivven.app.roles import open_roles
 from rivven.app.secret_rotation import SecretRotation
 from rivven.app.secrets import decoy_key, token_key
@@ -173,53 +173,14 @@ class Broker:
         authentication: Authentication,
         audit_signing: AuditSigning,
     ) -> None:
-        config, limits = self._config, self._config.limits
-        admission = Admission(
-            max_connections=connections_max(config, descriptor_limit()),
-            max_connections_per_ip=limits.max_connections_per_ip,
-            handshake_timeout_s=limits.handshake_timeout_secs,
-            authentication_timeout_s=limits.connection_timeout_secs,
-            failure_delay_s=whole(config, "connection.failed.authentication.delay.ms") / 1000,
-        )
-        requests = MemoryBudget(limits.request_memory_bytes)
-        responses = MemoryBudget(limits.response_memory_bytes)
-        self._metrics.watch_memory(lambda: requests.used_bytes, lambda: responses.used_bytes)
+        config = self._config
+        admission = build_admission(config)
         hash_keys = TokenHashKeys(token_key(self._storage.secrets))
         tokens = self._api_tokens = open_tokens(
             hash_keys, authentication, metadata, self._sessions, self._clock, self._tasks
         )
-        handlers = build_handlers(
-            metadata=metadata,
-            replicas=replicas,
-            groups=groups,
-            admission=admission,
-            responses=responses,
-            workers=self._client_workers,
-            tasks=self._requests,
-            clock=self._clock,
-            metrics=self._metrics,
-            disk=self._storage,
-            trail=self._auditing.trail,
-            key_names=self._storage.key_names,
-            explicit=config.broker_explicit,
-            acls_enforced="acl" in config.authorization.authorizers,
-            tokens=tokens.service,
-            credentials=CredentialHandlers(metadata, authentication.users, config.auth.scram.min_iterations),
-            record_limits=record_limits(config),
-            facts=lambda: broker_facts(config, metadata.node_id, self._network.listeners),
-        )
-        limiting = Limiting(config, metadata, self._clock, self._metrics)
         roles = open_roles(config, metadata, authentication.users, self._tasks, self._metrics)
         chain = self._authorization(metadata, roles)
-        dispatch = Dispatch(
-            build_table(handlers),
-            chain,
-            self._clock,
-            self._metrics,
-            handlers.authentication.raw_token,
-            self._auditing.trail,
-            limiting.throttling,
-        )
         start_oidc(
             config,
             authentication,
@@ -231,19 +192,7 @@ class Broker:
             roles=roles,
         )
         SessionsFollowMetadata(self._sessions, metadata, self._clock)
-        self._network.open(
-            tls=self._tls,
-            sessions=self._sessions,
-            certificates=self._certificates(metadata, authentication),
-            dispatch=dispatch,
-            arrivals=limiting.arrivals,
-            admission=admission,
-            source=load_mechanisms(config),
-            credentials=authentication.services,
-            request_budget=requests,
-            clock=self._clock,
-            metrics=self._metrics,
-        )
+        self._serve_kafka(metadata, replicas, groups, authentication, tokens, admission, chain)
         self._administration.open(
             admission=admission,
             authentication=authentication,
@@ -267,6 +216,63 @@ class Broker:
             ),
             healthy=lambda: bool(self.health()["healthy"]),
             ready=self.ready,
+        )
+
+    def _serve_kafka(
+        self,
+        metadata: MetadataService,
+        replicas: Replicas,
+        groups: GroupCoordinator,
+        authentication: Authentication,
+        tokens: ApiTokens,
+        admission: Admission,
+        chain: AuthorizerChain,
+    ) -> None:
+        config, limits = self._config, self._config.limits
+        requests = MemoryBudget(limits.request_memory_bytes)
+        responses = MemoryBudget(limits.response_memory_bytes)
+        self._metrics.watch_memory(lambda: requests.used_bytes, lambda: responses.used_bytes)
+        handlers = build_handlers(
+            metadata=metadata,
+            replicas=replicas,
+            groups=groups,
+            admission=admission,
+            responses=responses,
+            workers=self._client_workers,
+            tasks=self._requests,
+            clock=self._clock,
+            metrics=self._metrics,
+            disk=self._storage,
+            trail=self._auditing.trail,
+            key_names=self._storage.key_names,
+            explicit=config.broker_explicit,
+            acls_enforced="acl" in config.authorization.authorizers,
+            tokens=tokens.service,
+            credentials=CredentialHandlers(metadata, authentication.users, config.auth.scram.min_iterations),
+            record_limits=record_limits(config),
+            facts=lambda: broker_facts(config, metadata.node_id, self._network.listeners),
+        )
+        limiting = Limiting(config, metadata, self._clock, self._metrics)
+        dispatch = Dispatch(
+            build_table(handlers),
+            Gate(chain, self._auditing.trail),
+            self._clock,
+            self._metrics,
+            handlers.authentication.raw_token,
+            limiting.throttling,
+        )
+        self._network.open(
+            tls=self._tls,
+            sessions=self._sessions,
+            certificates=self._certificates(metadata, authentication),
+            dispatch=dispatch,
+            arrivals=limiting.arrivals,
+            admission=admission,
+            source=load_mechanisms(config),
+            credentials=authentication.services,
+            request_budget=requests,
+            clock=self._clock,
+            metrics=self._metrics,
         )
 
     def _certificates(

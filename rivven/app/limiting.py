@@ -7,6 +7,8 @@ import re
 from collections.abc import Mapping
 
 from rivven.api.throttling import Throttling
+from rivven.app.network import whole
+from rivven.app.process import descriptor_limit
 from rivven.app.storage import open_files
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
@@ -16,6 +18,7 @@ from rivven.metadata.quotas import QuotaFamily
 from rivven.metadata.service import MetadataService
 from rivven.metadata.topic_names import NAME_CHARACTERS_MAX, TopicNameRule
 from rivven.records.limits import RecordLimits
+from rivven.security.admission import Admission
 from rivven.security.arrivals import Arrivals, CreationRate
 from rivven.security.networks import AllowedNetworks
 from rivven.security.quotas import Quotas, RequestRate, RequestRates
@@ -52,6 +55,18 @@ def connections_max(config: Config, descriptors: int) -> int:
     return min(wanted, possible)
 
 
+def build_admission(config: Config) -> Admission:
+    """The limits on connections and logins that all listeners share."""
+    limits = config.limits
+    return Admission(
+        max_connections=connections_max(config, descriptor_limit()),
+        max_connections_per_ip=limits.max_connections_per_ip,
+        handshake_timeout_s=limits.handshake_timeout_secs,
+        authentication_timeout_s=limits.connection_timeout_secs,
+        failure_delay_s=whole(config, "connection.failed.authentication.delay.ms") / 1000,
+    )
+
+
 class Limiting:
     """One broker's limits; the quotas follow the metadata."""
 
@@ -62,6 +77,7 @@ class Limiting:
 
         self.quotas = Quotas(quotas, request_rates(config))
         self.throttling = Throttling(self.quotas, clock, metrics, lambda name: _partitions(metadata, name))
+        metadata.on_commit(lambda _events: self.throttling.refresh())
         rate = config.broker["max.connection.creation.rate"]
         assert isinstance(rate, int)
         self._config = config

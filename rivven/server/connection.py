@@ -14,10 +14,10 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, Protocol
+from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
-from rivven.api.dispatch import Buffers, Call, Dispatch, LongRequest, release
+from rivven.api.dispatch import PRODUCE_KEY, Buffers, Dispatch, PendingAnswer
 from rivven.api.memory import Lease, MemoryBudget
 from rivven.api.session import Session
 from rivven.clock import Clock
@@ -26,9 +26,10 @@ from rivven.protocol.connection import Connection as ProtocolCore
 from rivven.protocol.connection import Frame
 from rivven.protocol.exceptions import ProtocolError
 from rivven.server.frame_memory import FrameMemory
-from rivven.server.silence import Silence
+from rivven.server.mute import MuteTimer
 from rivven.server.transport import Transport, WouldBlock, as_views, blames_certificate, tls_reason
 from rivven.tasks import Tasks
+from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
 
@@ -38,7 +39,6 @@ WRITE_HIGH_WATER_BYTES = 1 << 20
 ENDED_SECONDS_MAX = 0.5
 """Time for answers in flight once a session was ended: whoever lost a right is gone within a second."""
 
-_PRODUCE = ApiKey.PRODUCE.to_bytes(2, "big")
 _PARKED = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
 """Requests that may wait long for others; a draining server does not wait for them."""
 
@@ -50,14 +50,6 @@ class State(Enum):
     OPEN = "open"
     CLOSING = "closing"
     CLOSED = "closed"
-
-
-class ConnectionObserver(Protocol):
-    """What a connection tells the metrics."""
-
-    def received(self, size: int) -> None: ...
-    def sent(self, size: int) -> None: ...
-    def answered(self, api_key: int, seconds: float) -> None: ...
 
 
 class ClientConnection:
@@ -75,7 +67,7 @@ class ClientConnection:
         request_budget: MemoryBudget,
         stranger_budget: MemoryBudget,
         requests_in_flight_max: int,
-        observer: ConnectionObserver,
+        observer: Metrics,
         closed: Callable[[ClientConnection], None],
         certificates: CertificateIdentities | None = None,
     ) -> None:
@@ -93,7 +85,7 @@ class ClientConnection:
         self._tasks = tasks
         self._memory = FrameMemory(request_budget, stranger_budget, self._update_reading)
         self._in_flight_max = requests_in_flight_max
-        self._observer = observer
+        self._metrics = observer
         self._closed = closed
         self._loop = asyncio.get_running_loop()
         self._descriptor = transport.socket.fileno()
@@ -108,7 +100,7 @@ class ClientConnection:
         self._writer_on = False
         self._draining = False
         self._continue_reading: asyncio.Handle | None = None
-        self._silence = Silence(self._loop, self._silence_ended)
+        self._mute = MuteTimer(self._loop, self._resume)
 
     def __repr__(self) -> str:
         return f"<connection {self.session.host} on {self.session.listener.name}>"
@@ -132,7 +124,7 @@ class ClientConnection:
     def busy(self) -> bool:
         """A request is being worked on (a parked fetch, a join) or must wait: silence of the client is not
         idleness."""
-        return bool(self._produces or self._exclusive or self._silence.active)
+        return bool(self._produces or self._exclusive or self._mute.active)
 
     def drain(self) -> None:
         """Finish what is in flight, answer it, then close; parked long polls are dropped."""
@@ -178,7 +170,7 @@ class ClientConnection:
         self.state = State.CLOSED
         if self._continue_reading is not None:
             self._continue_reading.cancel()
-        self._silence.cancel()
+        self._mute.cancel()
         self._set_reader(False)
         self._set_writer(False)
         self.transport.close()
@@ -223,7 +215,7 @@ class ClientConnection:
             self.state is State.OPEN
             and not self._draining
             and not self._memory.waiting
-            and not self._silence.active
+            and not self._mute.active
             and self._out_bytes <= WRITE_HIGH_WATER_BYTES
             and self._core.pending < (self._in_flight_max if self.session.authenticated else 1)
         )
@@ -238,7 +230,7 @@ class ClientConnection:
         elif not may_read and self._reader_on and self.state is not State.HANDSHAKE:
             self._set_reader(False)
 
-    def _silence_ended(self) -> None:
+    def _resume(self) -> None:
         if self.state is State.OPEN:
             self.last_activity = self._clock.monotonic()
             self._pump()
@@ -306,7 +298,7 @@ class ClientConnection:
             filled = size == len(buffer)
             del buffer
             budget -= max(size, transport.read_least_bytes)
-            self._observer.received(size)
+            self._metrics.received(size)
             frames = core.bytes_received(size)
             if frames:
                 self._memory.arrived(frames[0].sequence)
@@ -329,58 +321,43 @@ class ClientConnection:
         """Start what may start now."""
         queue = self._queue
         while queue and self._exclusive is None and self.state is State.OPEN and not self._draining:
-            if self._silence.active or self._dispatch.holds_back(self._silence_ended):
+            if self._mute.active or self._dispatch.holds_back(self._resume):
                 return
-            frame = queue[0]
-            if frame.data[0:2] == _PRODUCE and not self.session.expects_raw_token:
-                queue.popleft()
-                self._start_produce(frame)
-            elif self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES:
+            if (self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES) and (
+                queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
+            ):
                 return
-            else:
-                queue.popleft()
-                self._start_exclusive(frame)
+            self._start(queue.popleft())
 
-    def _start_produce(self, frame: Frame) -> None:
+    def _start(self, frame: Frame) -> None:
         started = self._clock.monotonic()
+        produced = partial(self._produced, frame.sequence, started)
+        self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
-            call = self._dispatch.accept(self.session, frame.data)
-        except LongRequest:
-            self._start_exclusive(frame)  # what comes behind it must not be appended before it
-            return
+            pending = self._dispatch.serve(
+                self.session, frame.data, produced, self._throttle, self._produce_failed
+            )
         except ProtocolError as error:
+            self._produces -= 1
             self.close_after_answers(str(error))
-            return
         except Exception:  # noqa: BLE001 - as in `_answer`
             self._produce_failed()
-            return
-        assert isinstance(call, Call)
-        self._produces += 1
+        else:
+            if pending is not None:
+                self._produces -= 1
+                key = self._exclusive_key = int.from_bytes(frame.data[0:2], "big")
+                self._exclusive = self._tasks.spawn(self._answer(frame, pending, started), f"request {key}")
 
-        def respond(response: Any) -> None:
-            # Called while a log tells everybody of its progress: a failure here must stay here.
-            try:
-                self._answer_produce(frame, call, response, started)
-            except Exception:  # noqa: BLE001 - see above
-                self._produce_failed()
+    def _throttle(self, milliseconds: int) -> None:
+        if self.state is State.OPEN:
+            self._mute.extend(milliseconds)
 
-        try:
-            silence_ms = self._dispatch.start(call, respond)
-            if silence_ms and self.state is State.OPEN:
-                self._silence.extend(silence_ms)
-        except Exception:  # noqa: BLE001 - no error code is safe: -1 makes clients duplicate (kafka.md 5.12)
-            self._produce_failed()
-
-    def _answer_produce(self, frame: Frame, call: Call, response: Any, started: float) -> None:
+    def _produced(self, sequence: int, started: float, buffers: Buffers | None) -> None:
         self._produces -= 1
         if self.state is State.CLOSED:
             return
-        silence_ms = self._dispatch.settle(call, response)
-        if silence_ms:
-            self._silence.extend(silence_ms)
-        buffers = None if response is None else self._dispatch.encode(call, response)
-        self._observer.answered(ApiKey.PRODUCE, self._clock.monotonic() - started)
-        self._complete(frame.sequence, buffers)
+        self._metrics.answered(ApiKey.PRODUCE, self._clock.monotonic() - started)
+        self._complete(sequence, buffers)
         if self._queue and not self._produces:
             self._pump()
 
@@ -388,60 +365,32 @@ class ClientConnection:
         _log.exception("unexpected error in PRODUCE, closing the connection")
         self.abort("unexpected error in PRODUCE", level=logging.ERROR)
 
-    def _start_exclusive(self, frame: Frame) -> None:
-        self._exclusive_key = int.from_bytes(frame.data[0:2], "big")
-        self._exclusive = self._tasks.spawn(self._answer(frame), f"request {self._exclusive_key}")
-
-    async def _answer(self, frame: Frame) -> None:
-        started = self._clock.monotonic()
-        call: Call | None = None
+    async def _answer(self, frame: Frame, pending: PendingAnswer, started: float) -> None:
         try:
-            buffers: Buffers | None
-            if self.session.expects_raw_token:
-                buffers = await self._dispatch.raw_token(self.session, frame.data)
-            else:
-                try:
-                    accepted = self._dispatch.accept(self.session, frame.data)
-                except LongRequest:
-                    accepted = await self._dispatch.accept_long(self.session, frame.data)
-                if isinstance(accepted, Call):
-                    call = accepted
-                    response = await self._dispatch.perform(call)
-                    silence_ms = self._dispatch.settle(call, response)
-                    if silence_ms:
-                        self._silence.extend(silence_ms)
-                    if call.short:
-                        buffers = self._dispatch.encode(call, response)
-                    else:
-                        buffers = await self._dispatch.encode_long(call, response)
-                else:
-                    buffers = accepted
+            buffers, lease = await pending()
         except ProtocolError as error:
             self._exclusive = None
-            release(call)
             self.close_after_answers(str(error))
             return
         except asyncio.CancelledError:
             self._exclusive = None
-            release(call)
             if self.state is not State.CLOSED:
                 self.abort(self.session.closing or "the server is stopping")
             return
         except Exception:  # noqa: BLE001 - an authorizer or the codec failed; else the client waits for ever
             _log.exception("unexpected error in API %d, closing the connection", self._exclusive_key)
             self._exclusive = None
-            release(call)
             self.abort("unexpected error", level=logging.ERROR)
             return
         self._exclusive = None
-        if call is not None and call.context.lease is not None:
-            self._response_leases.append(call.context.lease)
+        if lease is not None:
+            self._response_leases.append(lease)
         if self.state is State.CLOSED:
             self._release_all()
             return
         if self.session.authenticated:
             self._core.authenticated()
-        self._observer.answered(self._exclusive_key, self._clock.monotonic() - started)
+        self._metrics.answered(self._exclusive_key, self._clock.monotonic() - started)
         self._complete(frame.sequence, buffers)
         self._pump()
         self._update_reading()
@@ -485,7 +434,7 @@ class ClientConnection:
                 sent = self.transport.send(out)
                 self._out_bytes -= sent
                 self.last_activity = self._clock.monotonic()
-                self._observer.sent(sent)
+                self._metrics.sent(sent)
         except WouldBlock as wait:
             # A TLS send that wants to read resumes with the next readable event at the latest.
             self._set_writer(wait.needs_write or not self._reader_on)

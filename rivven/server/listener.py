@@ -12,7 +12,6 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Protocol
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
@@ -26,9 +25,10 @@ from rivven.security.admission import Admission
 from rivven.security.arrivals import Arrivals
 from rivven.security.authn.sasl import SaslExchange
 from rivven.security.sessions import Sessions
-from rivven.server.connection import ClientConnection, ConnectionObserver, State
+from rivven.server.connection import ClientConnection, State
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.tasks import Tasks
+from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
 
@@ -53,14 +53,6 @@ CLOSING_SECONDS_MAX = 10.0
 them, or a long poll, must not keep it."""
 
 _OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-
-
-class ListenerObserver(ConnectionObserver, Protocol):
-    """What a listener tells the metrics."""
-
-    def connection_opened(self, listener: str) -> None: ...
-    def connection_closed(self, listener: str) -> None: ...
-    def connection_refused(self, listener: str) -> None: ...
 
 
 class ConnectionLimits:
@@ -105,7 +97,7 @@ class Listener:
         limits: ConnectionLimits,
         request_budget: MemoryBudget,
         clock: Clock,
-        observer: ListenerObserver,
+        observer: Metrics,
     ) -> None:
         self.info = info
         self.connections: set[ClientConnection] = set()
@@ -121,7 +113,7 @@ class Listener:
         self._request_budget = request_budget
         self._stranger_budget = MemoryBudget(STRANGER_MEMORY_BYTES)
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
         self._tasks = Tasks()
         self._emptied = asyncio.Event()
         # One for all connections: each read is reported before another connection reads.
@@ -193,7 +185,7 @@ class Listener:
         refused = self._arrivals.refusal(host) or self._place(host)
         if refused is not None:
             _log.info("refused %s on %s: %s", host, self.info.name, refused)
-            self._observer.connection_refused(self.info.name)
+            self._metrics.connection_refused(self.info.name)
             sock.close()
             return
         wait = self._arrivals.hold(host, self._clock.monotonic())
@@ -240,13 +232,13 @@ class Listener:
             request_budget=self._request_budget,
             stranger_budget=self._stranger_budget,
             requests_in_flight_max=self._limits.requests_in_flight_max,
-            observer=self._observer,
+            observer=self._metrics,
             closed=self._forget,
             certificates=self._certificates,
         )
         self.connections.add(connection)
         self._admission.entered(connection, host)
-        self._observer.connection_opened(self.info.name)
+        self._metrics.connection_opened(self.info.name)
         connection.begin()
 
     def _place(self, host: str) -> str | None:
@@ -258,7 +250,7 @@ class Listener:
 
     async def _hold(self, sock: socket.socket, host: str, seconds: float) -> None:
         """Keep a connection that came too soon, unread, then close it."""
-        self._observer.connection_refused(self.info.name)
+        self._metrics.connection_refused(self.info.name)
         try:
             await asyncio.sleep(seconds)
         finally:
@@ -268,7 +260,7 @@ class Listener:
     def _forget(self, connection: ClientConnection) -> None:
         self.connections.discard(connection)
         self._sessions.remove(connection.session)
-        self._observer.connection_closed(self.info.name)
+        self._metrics.connection_closed(self.info.name)
         if not self.connections:
             self._emptied.set()
         self._admission.left(connection, connection.session.host)

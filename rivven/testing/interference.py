@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from rivven.api.dispatch import Call, Dispatch
+from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.fetch import ERROR_OF_ALL_SINCE, fetch_failed
 from rivven.api.session import ListenerInfo
 from rivven.errors import ErrorCode
@@ -38,7 +38,7 @@ class FaultyDispatch(Dispatch):
         vars(self).update(vars(shipped))  # it has no state of connections
         self._faults = faults
 
-    async def perform(self, call: Call) -> Any:
+    async def perform(self, call: KafkaRequest) -> Any:
         if call.row.start is not None:  # a long Produce: `start` gets its pieces
             return await super().perform(call)
         key = call.row.key
@@ -54,7 +54,7 @@ class FaultyDispatch(Dispatch):
             await asyncio.Event().wait()  # until the connection closes
         return response
 
-    def start(self, call: Call, respond: Callable[[Any], None]) -> int:
+    def start(self, call: KafkaRequest, respond: Callable[[Any], None]) -> int:
         late = self._faults.meet(Kind.DELAY, ApiKey.PRODUCE)
 
         def answer(response: Any) -> None:
@@ -74,7 +74,7 @@ class FaultyDispatch(Dispatch):
         answer(response)
         return 0
 
-    def settle(self, call: Call, response: Any) -> int:
+    def settle(self, call: KafkaRequest, response: Any) -> int:
         silence_ms = super().settle(call, response)
         if call.context.subject is None or not hasattr(response, "throttle_time_ms"):
             return silence_ms
@@ -84,7 +84,7 @@ class FaultyDispatch(Dispatch):
         response.throttle_time_ms = asked_ms
         return asked_ms
 
-    def _refusal(self, call: Call) -> Any:
+    def _refusal(self, call: KafkaRequest) -> Any:
         """The answer of a request that is to fail; None for every other."""
         key, version, request = call.row.key, call.context.api_version, call.request
         if key is ApiKey.METADATA or not self._faults.has(Kind.ERROR, key):

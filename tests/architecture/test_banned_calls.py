@@ -212,13 +212,13 @@ def test_exceptions_are_still_needed(rule: Rule) -> None:
         assert users, f"nothing in {pattern} needs the exception any more: {reason}"
 
 
-# Only dispatch turns the unexpected into an answer. Elsewhere a broad clause cleans up and raises again, or
+# Only the gate turns the unexpected into an answer. Elsewhere a broad clause cleans up and raises again, or
 # is the outermost frame of a thread, task or process, where an error would otherwise vanish.
 BROAD_CLAUSES = {
     "rivven_client.sending": "what the hook of a program raises is raised by its next call",
-    "rivven.api.dispatch": "turns the unexpected into the API's own error",
+    "rivven.api.dispatch": "an error in a Produce closes its connection and must not reach the log",
+    "rivven.api.gate": "turns the unexpected into the API's own error",
     "rivven.audit.sinks": "whatever a sink raises is that sink's failure, not its thread's",
-    "rivven.http.admin.guard": "turns the unexpected into a problem document, as dispatch does",
     "rivven.api.throttling": "hands every error on to the coroutine it measures",
     "rivven.file_events": "whatever ends the events, files are polled instead",
     "rivven.log.committer": "a job's failure is the job's, not the thread's",

@@ -1,7 +1,7 @@
 """The rows of the Admin API as a FastAPI application: routing, shapes of requests and answers, the document.
 
 Imported on a thread once Kafka clients are served: the framework takes a third of a second and 7 MB. It
-decides nothing: `hygiene` stands before it, and `guard` is asked before a body is read.
+decides nothing: `hygiene` stands before it, and `dispatch` is asked before a body is read.
 """
 
 from __future__ import annotations
@@ -20,19 +20,24 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+from rivven.api.rules import Open
+from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import ERRORS, PATH, OpenApiDocument
-from rivven.http.admin.guard import Guard
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Message, read_body, require_json
 from rivven.http.admin.peer import peer_in
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, from_validation, unexpected
-from rivven.http.admin.routes import UNSAFE, Call, Media, Open, Raw, Route
+from rivven.http.admin.routes import UNSAFE, AdminRequest, Media, Raw, Route
 from rivven.text import json_shown
 
 Handle = Callable[[Request], Coroutine[Any, Any, Response]]
 
 
 def build_application(
-    rows: Sequence[Route], guard: Guard, document: OpenApiDocument, names: Collection[str], version: str
+    rows: Sequence[Route],
+    dispatch: AdminDispatch,
+    document: OpenApiDocument,
+    names: Collection[str],
+    version: str,
 ) -> AsgiApplication:
     """The ASGI application that serves `rows` to callers that use one of the host `names`."""
     app = FastAPI(
@@ -48,7 +53,7 @@ def build_application(
     for row in rows:
         app.router.add_api_route(
             row.path,
-            _endpoint(row, guard),
+            _endpoint(row, dispatch),
             methods=[row.method],
             summary=row.summary,
             description=f"Needs: {row.permission}.",
@@ -56,15 +61,15 @@ def build_application(
             response_model=None if isinstance(row.response, Media) else row.response,
             status_code=row.status,
             responses=dict(ERRORS),
-            route_class_override=_guarded(row, guard),
+            route_class_override=_guarded(row, dispatch),
         )
     document.complete(app.openapi(), rows)
     probes = [row.path for row in rows if isinstance(row.permission, Open)]
     return Hygiene(app, names, probes)
 
 
-def _guarded(row: Route, guard: Guard) -> type[APIRoute]:
-    """FastAPI's route with the guard before it: it runs before any parameter or body is looked at."""
+def _guarded(row: Route, dispatch: AdminDispatch) -> type[APIRoute]:
+    """FastAPI's route with the dispatch before it: it runs before any parameter or body is looked at."""
 
     class Guarded(APIRoute):
         def get_route_handler(self) -> Handle:
@@ -72,7 +77,7 @@ def _guarded(row: Route, guard: Guard) -> type[APIRoute]:
 
             async def handle(request: Request) -> Response:
                 try:
-                    request.state.call = await _admitted(row, guard, request)
+                    request.state.call = await _admitted(row, dispatch, request)
                     if row.method in UNSAFE:
                         request = await _with_body(row, request)
                     answer = await serve(request)
@@ -97,7 +102,7 @@ def _shown(answer: Response) -> Response:
     return answer
 
 
-async def _admitted(row: Route, guard: Guard, request: Request) -> Call:
+async def _admitted(row: Route, dispatch: AdminDispatch, request: Request) -> AdminRequest:
     headers = request.headers
     if row.method in UNSAFE:
         require_json(headers.getlist("content-type"), headers.getlist("content-encoding"))
@@ -105,7 +110,7 @@ async def _admitted(row: Route, guard: Guard, request: Request) -> Call:
         parameters = {name: unquote(value, errors="strict") for name, value in request.path_params.items()}
     except UnicodeDecodeError:
         raise Problem(400, "a name in the path is not UTF-8") from None
-    return await guard.admit(
+    return await dispatch.admit(
         row,
         peer_in(request.scope),
         parameters,
@@ -126,13 +131,13 @@ async def _with_body(row: Route, request: Request) -> Request:
     return Request(request.scope, replay)
 
 
-def _endpoint(row: Route, guard: Guard) -> Callable[..., Any]:
+def _endpoint(row: Route, dispatch: AdminDispatch) -> Callable[..., Any]:
     """The function FastAPI calls; its signature is what the row says it takes."""
 
     async def endpoint(request: Request, **given: Any) -> Any:
-        call: Call = request.state.call
+        call: AdminRequest = request.state.call
         call.query, call.body = given.get("query"), given.get("body")
-        answer = await guard.perform(row, call)
+        answer = await dispatch.perform(row, call)
         if isinstance(answer, Raw):
             assert isinstance(row.response, Media)
             headers = {"content-type": row.response.content_type}

@@ -1,22 +1,17 @@
-"""Routes about the audit trail, and what the trail hears of the Admin API's own changes."""
+"""Routes that read the audit trail."""
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent, principal_text
+from rivven.api.rules import Permission
 from rivven.audit.reading import EventFilter
-from rivven.audit.sinks import AuditUnavailable
-from rivven.audit.trail import AuditTrail
-from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import AuditServices
 from rivven.types import Operation
-
-_log = logging.getLogger("rivven.http")
 
 LIMIT_MAX = 1_000
 PATTERN_LENGTH_MAX = 300
@@ -66,7 +61,7 @@ class Events(BaseModel):
 def routes(services: AuditServices) -> list[Route]:
     """The rows of this module."""
 
-    async def head(_call: Call) -> HeadInfo:
+    async def head(_call: AdminRequest) -> HeadInfo:
         trail = services.trail
         outputs = [
             OutputInfo(
@@ -85,7 +80,7 @@ def routes(services: AuditServices) -> list[Route]:
             outputs=outputs,
         )
 
-    async def search(call: Call) -> Events:
+    async def search(call: AdminRequest) -> Events:
         if services.search is None:
             raise not_found("this broker keeps no audit file; see audit.output")
         query = call.query
@@ -120,45 +115,3 @@ def routes(services: AuditServices) -> list[Route]:
             query=SearchQuery,
         ),
     ]
-
-
-class RouteAudit:
-    """Implements `guard.ChangeAudit`: a change over HTTP is recorded before and after, as one over Kafka."""
-
-    def __init__(self, trail: AuditTrail) -> None:
-        self._trail = trail
-
-    async def intent(self, route: Route, call: Call) -> None:
-        """Raises AuditUnavailable, and then the change must not happen."""
-        await self._trail.intent(_event(route, call, INTENT))
-
-    async def result(self, route: Route, call: Call, problem: Problem | None) -> None:
-        """The change is made or refused already: what cannot be recorded now is only logged."""
-        reason = "" if problem is None else f"{problem.status} {problem.detail}"
-        try:
-            await self._trail.result(_event(route, call, SUCCESS if problem is None else FAILURE, reason))
-        except AuditUnavailable as error:
-            _log.error("the result of %s %s is not recorded yet: %s", route.method, route.path, error)
-
-    def abandoned(self, route: Route, call: Call) -> None:
-        """What became of the change is not known here."""
-        self._trail.event(_event(route, call, UNKNOWN, "the broker stopped before the answer"))
-
-
-def _event(route: Route, call: Call, result: str, reason: str = "") -> AuditEvent:
-    assert route.audited is not None
-    subject = call.subject
-    facts = {} if route.facts is None else route.facts(call)
-    return AuditEvent(
-        route.audited,
-        {"DELETE": "delete", "PUT": "alter", "PATCH": "alter"}.get(route.method, "create"),
-        call.made or (route.named_target(call.path) if route.names is None else route.names(call)),
-        result,
-        principal_text(subject.principal),
-        reason,
-        subject.host,
-        subject.listener,
-        subject.mechanism,
-        request_id=call.request_id,
-        details={"route": f"{route.method} {route.path}", "client_id": subject.client_id, **facts},
-    )

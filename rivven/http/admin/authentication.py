@@ -27,6 +27,7 @@ from rivven.security.authn.authenticator import (
     Rejected,
     Step,
 )
+from rivven.telemetry import Metrics
 from rivven.types import ANONYMOUS
 
 BASIC, BEARER, CERTIFICATE, NONE = "BASIC", "BEARER", CERTIFICATE_MECHANISM, "none"
@@ -61,13 +62,6 @@ class CertificateVerifier(Protocol):
     def verify(self, der: bytes, now_ms: int) -> Authenticated | Rejected: ...
 
 
-class AuthenticationObserver(Protocol):
-    """What the metrics hear."""
-
-    def authenticated(self, mechanism: str) -> None: ...
-    def authentication_failed(self, mechanism: str) -> None: ...
-
-
 class RequestAuthentication:
     """Belongs to the event loop. A verifier that is None is a way in that this broker does not offer;
     `anonymous` lets callers without TLS in as ``User:ANONYMOUS`` (``insecure: true`` only)."""
@@ -76,7 +70,7 @@ class RequestAuthentication:
         self,
         admission: Admission,
         clock: Clock,
-        observer: AuthenticationObserver,
+        observer: Metrics,
         *,
         passwords: PasswordVerifier | None = None,
         bearer: BearerVerifier | None = None,
@@ -87,7 +81,7 @@ class RequestAuthentication:
         self._trail = trail
         self._admission = admission
         self._clock = clock
-        self._observer = observer
+        self._metrics = observer
         self._passwords = passwords
         self._bearer = bearer
         self._certificates = certificates
@@ -112,10 +106,10 @@ class RequestAuthentication:
             if not peer.trusted:
                 peer.trusted = True
                 self._record(SUCCESS, mechanism, peer, principal_text(step.principal), "")
-                self._observer.authenticated(mechanism)
+                self._metrics.authenticated(mechanism)
             return step, mechanism
         reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
-        self._observer.authentication_failed(mechanism)
+        self._metrics.authentication_failed(mechanism)
         self._record(FAILURE, mechanism, peer, "", reason)
         _log.warning("authentication from %s on admin by %s failed: %s", peer.host, mechanism, reason)
         delay = self._admission.authentication_failed(peer.host, self._clock.monotonic())

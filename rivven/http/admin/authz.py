@@ -12,8 +12,9 @@ from dataclasses import replace
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.actions import WordError, parse_member
+from rivven.api.rules import Filter, Permission
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Asked, Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.authz.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.security.authz.explain import Account, Explainer, parse_question
 from rivven.types import Operation, ResourceType
@@ -159,7 +160,7 @@ class AuthzRoutes:
     def __init__(self, explainer: Explainer) -> None:
         self._explainer = explainer
 
-    async def explain(self, call: Call) -> ExplainAnswer:
+    async def explain(self, call: AdminRequest) -> ExplainAnswer:
         query: ExplainQuery = call.query
         _check_address(query.address)
         subject = self._subject(call, query.principal, query.address, tuple(query.groups))
@@ -182,7 +183,7 @@ class AuthzRoutes:
             operations=[_operation(one) for one in accounts],
         )
 
-    async def who_can(self, call: Call) -> WhoCanAnswer:
+    async def who_can(self, call: AdminRequest) -> WhoCanAnswer:
         query: WhoCanQuery = call.query
         _check_address(query.address)
         actions = _question(query.action, query.resource)
@@ -206,7 +207,7 @@ class AuthzRoutes:
             complete=len(candidates) <= CANDIDATES_MAX,
         )
 
-    async def show(self, call: Call) -> ShowAnswer:
+    async def show(self, call: AdminRequest) -> ShowAnswer:
         query: ShowQuery = call.query
         subject = self._subject(call, query.principal)
         effects: list[EffectInfo] = []
@@ -234,7 +235,9 @@ class AuthzRoutes:
             not_listed=self._explainer.unlisted(),
         )
 
-    def _subject(self, call: Call, member: str, address: str = "", groups: tuple[str, ...] = ()) -> Subject:
+    def _subject(
+        self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()
+    ) -> Subject:
         """Whom the question is about: the caller as he is, or anybody else as he would come in."""
         own = call.subject
         try:
@@ -252,7 +255,7 @@ class AuthzRoutes:
 def routes(explainer: Explainer) -> list[Route]:
     """The rows of this module."""
     on = AuthzRoutes(explainer)
-    others = Asked("any user about himself, describe on the cluster about others")
+    others = Filter("any user about himself, describe on the cluster about others")
     return [
         Route(
             "GET",

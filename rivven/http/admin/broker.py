@@ -8,9 +8,10 @@ from datetime import UTC, datetime
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Open, Permission, Self_
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Media, Open, Permission, Raw, Route, Self_
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.http.admin.services import BrokerView, ListenerView
 from rivven.http.exposition import CONTENT_TYPE, Exposition
 from rivven.security.certificate import MalformedCertificate, validity
@@ -76,20 +77,20 @@ def routes(broker: BrokerView) -> list[Route]:
     """The rows of this module."""
     exposition = Exposition(broker.metrics)
 
-    async def metrics(_call: Call) -> Raw:
+    async def metrics(_call: AdminRequest) -> Raw:
         return Raw(exposition.render())
 
-    async def healthz(_call: Call) -> Health:
+    async def healthz(_call: AdminRequest) -> Health:
         if not broker.healthy():
             raise Problem(503, "not healthy")
         return Health(healthy=True)
 
-    async def readyz(_call: Call) -> Readiness:
+    async def readyz(_call: AdminRequest) -> Readiness:
         if not broker.ready():
             raise Problem(503, "not ready")
         return Readiness(ready=True)
 
-    async def cluster(_call: Call) -> ClusterInfo:
+    async def cluster(_call: AdminRequest) -> ClusterInfo:
         return ClusterInfo(
             cluster_id=broker.cluster_id,
             node_id=broker.node_id,
@@ -97,10 +98,10 @@ def routes(broker: BrokerView) -> list[Route]:
             started_at_ms=broker.started_at_ms,
         )
 
-    async def listeners(call: Call) -> Listing[ListenerInfo]:
+    async def listeners(call: AdminRequest) -> Listing[ListenerInfo]:
         return page(broker.listeners(), lambda one: one.name, _listener, call.query)
 
-    async def certificates(call: Call) -> Listing[CertificateInfo]:
+    async def certificates(call: AdminRequest) -> Listing[CertificateInfo]:
         found = broker.certificates()
         return page(found, str, lambda key: _certificate(key, found[key]), call.query)
 
@@ -140,7 +141,7 @@ def routes(broker: BrokerView) -> list[Route]:
     ]
 
 
-async def whoami(call: Call) -> Caller:
+async def whoami(call: AdminRequest) -> Caller:
     """The caller as this request proved it."""
     subject, identity = call.subject, call.identity
     return Caller(

@@ -8,8 +8,9 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
+from rivven.api.rules import Open, Self_
 from rivven.http.admin.problems import MEDIA_TYPE, ProblemDocument
-from rivven.http.admin.routes import UNSAFE, Call, Media, Open, Raw, Route, Self_
+from rivven.http.admin.routes import UNSAFE, AdminRequest, Media, Raw, Route
 
 PATH = "/openapi.json"
 
@@ -56,7 +57,7 @@ class OpenApiDocument:
     def routes(self) -> list[Route]:
         """The row that serves it."""
 
-        async def serve(_call: Call) -> Raw:
+        async def serve(_call: AdminRequest) -> Raw:
             return Raw(self._text)
 
         why = Self_("it says what the source code says")

@@ -7,9 +7,10 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Permission
 from rivven.audit.events import principal_text
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import Call, Input, Media, Permission, Raw, Route
+from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.security.keys.operations import CertificateEntry, KeyService
 from rivven.types import Operation
 
@@ -17,7 +18,9 @@ TOPIC_NAME_MAX = 249
 
 JSON = Media("application/json")
 
-NeedsKeys = Callable[[Callable[[KeyService, Call], Awaitable[Any]]], Callable[[Call], Awaitable[Any]]]
+NeedsKeys = Callable[
+    [Callable[[KeyService, AdminRequest], Awaitable[Any]]], Callable[[AdminRequest], Awaitable[Any]]
+]
 """Gives a handler its service, or answers that there is none."""
 
 
@@ -47,17 +50,17 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
     """The rows of this module."""
 
     @needs_keys
-    async def shred(keys: KeyService, call: Call) -> Raw:
+    async def shred(keys: KeyService, call: AdminRequest) -> Raw:
         body, principal = call.body, principal_text(call.subject.principal)
         accept = body.accept_plaintext_history
         return Raw(await keys.shred(body.topic, principal, accept_plaintext=accept))
 
     @needs_keys
-    async def certificates(keys: KeyService, call: Call) -> Listing[CertificateInfo]:
+    async def certificates(keys: KeyService, call: AdminRequest) -> Listing[CertificateInfo]:
         return page(await keys.certificates(), lambda one: one.id, _certificate, call.query)
 
     @needs_keys
-    async def certificate(keys: KeyService, call: Call) -> Raw:
+    async def certificate(keys: KeyService, call: AdminRequest) -> Raw:
         return Raw(await keys.certificate(call.path["id"]))
 
     return [

@@ -12,9 +12,10 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Permission
 from rivven.http.admin import erasures, signing
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import Call, Input, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.signing import not_encrypting
 from rivven.security.keys.inventory import KekUse, TopicKeyUse
 from rivven.security.keys.operations import KeyService, RewriteProgress, Signing
@@ -144,9 +145,11 @@ BACKUP_WARNING = (
 def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
     """The rows of this module; `keys` is None without encryption, and then only `audit` signs."""
 
-    def needs_keys(handler: Callable[[KeyService, Call], Awaitable[Any]]) -> Callable[[Call], Awaitable[Any]]:
+    def needs_keys(
+        handler: Callable[[KeyService, AdminRequest], Awaitable[Any]],
+    ) -> Callable[[AdminRequest], Awaitable[Any]]:
         @wraps(handler)
-        async def handle(call: Call) -> Any:
+        async def handle(call: AdminRequest) -> Any:
             if keys is None:
                 raise not_encrypting()
             return await handler(keys, call)
@@ -155,6 +158,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
 
     return [
         *_reading(needs_keys),
+        _start_over(needs_keys),
         *_changing(needs_keys),
         *erasures.routes(needs_keys),
         *signing.routes(keys, audit),
@@ -163,7 +167,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
 
 def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
     @needs_keys
-    async def overview(keys: KeyService, _call: Call) -> KeysInfo:
+    async def overview(keys: KeyService, _call: AdminRequest) -> KeysInfo:
         found = await keys.inventory()
         plain, running = found.plain, keys.running
         return KeysInfo(
@@ -184,11 +188,11 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
         )
 
     @needs_keys
-    async def topics(keys: KeyService, call: Call) -> Listing[TopicKeysInfo]:
+    async def topics(keys: KeyService, call: AdminRequest) -> Listing[TopicKeysInfo]:
         return page((await keys.inventory()).topics, lambda one: one.topic, _topic, call.query)
 
     @needs_keys
-    async def progress(keys: KeyService, call: Call) -> Listing[ProgressInfo]:
+    async def progress(keys: KeyService, call: AdminRequest) -> Listing[ProgressInfo]:
         return page(keys.progress(), lambda one: one.topic, _progress, call.query)
 
     describe = Permission(Operation.DESCRIBE)
@@ -215,9 +219,35 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
     ]
 
 
+def _start_over(needs_keys: erasures.NeedsKeys) -> Route:
+    @needs_keys
+    async def start_over(keys: KeyService, call: AdminRequest) -> StartedOverInfo:
+        return StartedOverInfo(
+            topic=call.body.topic,
+            topic_key=await keys.start_over(call.body.topic),
+            effect=(
+                "New records are taken from now on. Those whose keys are lost stay unreadable until they are"
+                " deleted; with an older key store put back, the new ones would be lost instead."
+            ),
+        )
+
+    return Route(
+        "POST",
+        "/v1/keys/start-over",
+        Permission(Operation.ALTER),
+        start_over,
+        "Give a topic whose keys are lost new ones; what it holds stays unreadable",
+        StartedOverInfo,
+        request=TopicRequest,
+        audited="key_change",
+        names=lambda call: f"topic:{call.body.topic}",
+        facts=lambda _call: {"operation": "start over"},
+    )
+
+
 def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
     @needs_keys
-    async def rotate(keys: KeyService, call: Call) -> RotatedInfo:
+    async def rotate(keys: KeyService, call: AdminRequest) -> RotatedInfo:
         made = await keys.rotate(call.body.key)
         call.made = f"kek:{made.key_id}"
         return RotatedInfo(
@@ -232,7 +262,7 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
         )
 
     @needs_keys
-    async def rewrap(keys: KeyService, _call: Call) -> RewrappedInfo:
+    async def rewrap(keys: KeyService, _call: AdminRequest) -> RewrappedInfo:
         made = await keys.rewrap()
         return RewrappedInfo(
             rewrapped=made.rewrapped,
@@ -242,34 +272,11 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
         )
 
     @needs_keys
-    async def reencrypt(keys: KeyService, call: Call) -> ProgressInfo:
+    async def reencrypt(keys: KeyService, call: AdminRequest) -> ProgressInfo:
         return _progress(await keys.reencrypt(call.body.topic))
-
-    @needs_keys
-    async def start_over(keys: KeyService, call: Call) -> StartedOverInfo:
-        return StartedOverInfo(
-            topic=call.body.topic,
-            topic_key=await keys.start_over(call.body.topic),
-            effect=(
-                "New records are taken from now on. Those whose keys are lost stay unreadable until they are"
-                " deleted; with an older key store put back, the new ones would be lost instead."
-            ),
-        )
 
     alter = Permission(Operation.ALTER)
     return [
-        Route(
-            "POST",
-            "/v1/keys/start-over",
-            alter,
-            start_over,
-            "Give a topic whose keys are lost new ones; what it holds stays unreadable",
-            StartedOverInfo,
-            request=TopicRequest,
-            audited="key_change",
-            names=lambda call: f"topic:{call.body.topic}",
-            facts=lambda _call: {"operation": "start over"},
-        ),
         Route(
             "POST",
             "/v1/keys/rotate",

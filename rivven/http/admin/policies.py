@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.authz.cedar.book import Policy
 from rivven.security.authz.cedar.engine import CedarAuthorizer
 from rivven.security.authz.chain import AuthorizerChain
@@ -25,7 +26,7 @@ class PolicyInfo(BaseModel):
 def routes(chain: AuthorizerChain) -> list[Route]:
     """The rows of this module."""
 
-    async def listing(call: Call) -> Listing[PolicyInfo]:
+    async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
         engines = chain.engines.values()
         found = [one for engine in engines if isinstance(engine, CedarAuthorizer) for one in engine.policies]
         return page(found, lambda one: one.id, _shown, call.query)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Permission
 from rivven.errors import RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Input, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.metadata.service import MetadataService
 from rivven.types import Operation, QuotaEntity
@@ -37,11 +38,11 @@ class QuotaChange(Input):
 def routes(metadata: MetadataService) -> list[Route]:
     """The rows of this module."""
 
-    async def listing(call: Call) -> Listing[QuotaInfo]:
+    async def listing(call: AdminRequest) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values
         return page(stored, _key, lambda entity: _shown(metadata, entity), call.query)
 
-    async def alter(call: Call) -> QuotaInfo:
+    async def alter(call: AdminRequest) -> QuotaInfo:
         entity: QuotaEntity = tuple(sorted(call.body.entity.items()))
         alteration = QuotaAlteration(entity, tuple(call.body.values.items()))
         [error] = await metadata.submit(AlterQuotas((alteration,)))

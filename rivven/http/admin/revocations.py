@@ -7,8 +7,9 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
+from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.metadata.revocations import (
     CERTIFICATE_FINGERPRINT,
     CERTIFICATE_SERIAL,
@@ -77,14 +78,14 @@ class RevocationInfo(BaseModel):
 def routes(metadata: MetadataService) -> list[Route]:
     """The rows of this module."""
 
-    async def listing(call: Call) -> Listing[RevocationInfo]:
+    async def listing(call: AdminRequest) -> Listing[RevocationInfo]:
         entries = metadata.image.of(Revocations).entries()
         return page(entries, lambda one: one.id, _shown, call.query)
 
-    async def revoke(call: Call) -> RevocationInfo:
+    async def revoke(call: AdminRequest) -> RevocationInfo:
         return _shown(await metadata.submit(Revoke(_entry(call.body, call.now_ms))))
 
-    async def take_back(call: Call) -> None:
+    async def take_back(call: AdminRequest) -> None:
         await metadata.submit(TakeBack(call.path["id"]))
 
     return [

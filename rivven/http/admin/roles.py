@@ -5,9 +5,10 @@ from __future__ import annotations
 from pydantic import BaseModel, Field
 
 from rivven.actions import Permit, WordError, parse_member
+from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import Call, Input, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.metadata.roles import (
     DESCRIPTION_LENGTH_MAX,
     MEMBERS_PER_COMMAND_MAX,
@@ -87,13 +88,13 @@ class RoleRoutes:
         self._roles = roles
         self._metadata = metadata
 
-    async def listing(self, call: Call) -> Listing[RoleInfo]:
+    async def listing(self, call: AdminRequest) -> Listing[RoleInfo]:
         return page(self._roles.roles(), lambda role: role.name, _shown, call.query)
 
-    async def one(self, call: Call) -> RoleInfo:
+    async def one(self, call: AdminRequest) -> RoleInfo:
         return _shown(self._find(call.path["name"]))
 
-    async def members(self, call: Call) -> Listing[MemberInfo]:
+    async def members(self, call: AdminRequest) -> Listing[MemberInfo]:
         name = self._find(call.path["name"]).name
         found = {one.member: one for one in reversed(self._roles.bindings()) if one.role == name}
         return page(
@@ -103,25 +104,25 @@ class RoleRoutes:
             call.query,
         )
 
-    async def create(self, call: Call) -> RoleInfo:
+    async def create(self, call: AdminRequest) -> RoleInfo:
         body: NewRole = call.body
         return await self._put(body.name, body, replace=False)
 
-    async def replace(self, call: Call) -> RoleInfo:
+    async def replace(self, call: AdminRequest) -> RoleInfo:
         name = self._find(call.path["name"]).name
         return await self._put(name, call.body, replace=True)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: AdminRequest) -> None:
         role = self._find(call.path["name"])
         self._check_dynamic(role.name)
         await self._metadata.submit(DeleteRole(role.name))
 
-    async def grant(self, call: Call) -> ChangedMembers:
+    async def grant(self, call: AdminRequest) -> ChangedMembers:
         role = self._find(call.path["name"])
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
         return ChangedMembers(changed=[_word(member) for member in changed])
 
-    async def revoke(self, call: Call) -> ChangedMembers:
+    async def revoke(self, call: AdminRequest) -> ChangedMembers:
         """A role that was deleted since may still be taken from somebody."""
         name, member = call.path["name"], call.path["member"]
         try:
@@ -159,7 +160,6 @@ class RoleRoutes:
 def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
     """The rows of this module."""
     on = RoleRoutes(roles, metadata)
-    change, this = "role_change", "role:{name}"
     return [
         Route("GET", "/v1/roles", DESCRIBE, on.listing, "Every role", Listing[RoleInfo], query=PageQuery),
         Route("GET", "/v1/roles/{name}", DESCRIBE, on.one, "One role", RoleInfo),
@@ -172,6 +172,13 @@ def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
             Listing[MemberInfo],
             query=PageQuery,
         ),
+        *_changing(on),
+    ]
+
+
+def _changing(on: RoleRoutes) -> list[Route]:
+    change, this = "role_change", "role:{name}"
+    return [
         Route(
             "POST",
             "/v1/roles",
@@ -232,7 +239,7 @@ def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
     ]
 
 
-def _permissions(call: Call) -> dict[str, list[str]]:
+def _permissions(call: AdminRequest) -> dict[str, list[str]]:
     """What a role is to let through, for the audit log: ``topic:orders-*:produce,describe``."""
     return {"permissions": [f"{one.resource}:{','.join(one.actions)}" for one in call.body.permissions]}
 

@@ -1,14 +1,7 @@
-"""What a route of the Admin API is: a row that states method, path, permission, shapes and what audit hears.
+"""A route of the Admin API: its method, path, rule, request and answer models, and audit event. Pure.
 
-Pure values; the framework that serves them is `application`'s, the order of checks `guard`'s. A part of the
-broker adds its rows in a module of its own, ``rivven/http/admin/<noun>.py``, with ``def routes(...) ->
-list[Route]``, and one line in `catalogue`.
-
-    Open      no identity needed; yes-or-no answers only
-    Permission  one operation on one resource, checked before the body is read
-    Self_     any authenticated caller, about himself only
-    Asked     the handler asks `call.access` (which resource is asked for stands in the body, or a list is
-              filtered); an answer without a question is a bug and fails
+The rules are those of `api.rules`, and the gate applies them. A part of the broker adds its routes in
+``rivven/http/admin/<noun>.py``, with ``def routes(...) -> list[Route]``, and one line in `catalogue`.
 """
 
 from __future__ import annotations
@@ -20,6 +13,7 @@ from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict
 
+from rivven.api.rules import Filter, Open, Permission, Self_
 from rivven.audit.events import Fact
 from rivven.http.admin.problems import Problem
 from rivven.security.authn.authenticator import Authenticated
@@ -34,57 +28,6 @@ UNSAFE: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
 
 _PATH = re.compile(r"(?:/(?:[a-z0-9.-]+|\{[a-z_]+\}))+")
 _PARAMETER = re.compile(r"\{([a-z_]+)\}")
-
-
-@dataclass(frozen=True, slots=True)
-class Permission:
-    """`operation` on the named resource; a `name` in braces is a parameter of the path."""
-
-    operation: Operation
-    resource_type: ResourceType = ResourceType.CLUSTER
-    name: str = CLUSTER_NAME
-
-    def resource(self, parameters: Mapping[str, str]) -> str:
-        """The name asked about in a request with these path parameters."""
-        return filled(self.name, parameters)
-
-    def __str__(self) -> str:
-        what = self.resource_type.name.lower().replace("_", "-")
-        on = "the cluster" if self.resource_type is ResourceType.CLUSTER else f"{what} {self.name}"
-        return f"{self.operation.name.lower().replace('_', '-')} on {on}"
-
-
-@dataclass(frozen=True, slots=True)
-class Open:
-    """No identity. Such a row answers yes or no and nothing else."""
-
-    why: str
-
-    def __str__(self) -> str:
-        return "nobody has to log in"
-
-
-@dataclass(frozen=True, slots=True)
-class Self_:
-    """Whoever has logged in, about himself."""
-
-    why: str
-
-    def __str__(self) -> str:
-        return "any user"
-
-
-@dataclass(frozen=True, slots=True)
-class Asked:
-    """The handler asks `call.access`; `what` says which permissions in words."""
-
-    what: str
-
-    def __str__(self) -> str:
-        return self.what
-
-
-Rule = Permission | Open | Self_ | Asked
 
 
 class Input(BaseModel):
@@ -109,7 +52,7 @@ class Raw:
 
 
 @dataclass(slots=True)
-class Call:
+class AdminRequest:
     """One request that passed the checks of its row: who asks, and what came with it."""
 
     subject: Subject
@@ -126,12 +69,12 @@ class Call:
     """What a handler made whose name nobody knew before, for the audit log (``delegation-token:id``)."""
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
-        """For rows of kind `Asked`: raises the 403 problem unless the caller may."""
+        """For rows of kind `Filter`: raises the 403 problem unless the caller may."""
         if not self.access.allowed(operation, resource_type, name):
             raise denied()
 
 
-Handler = Callable[[Call], Awaitable[BaseModel | Raw | None]]
+Handler = Callable[[AdminRequest], Awaitable[BaseModel | Raw | None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +85,7 @@ class Route:
 
     method: Method
     path: str
-    permission: Rule
+    permission: Permission | Open | Self_ | Filter
     handler: Handler
     summary: str
     response: type[BaseModel] | Media | None = None
@@ -151,8 +94,8 @@ class Route:
     status: int = 200
     audited: str | None = None
     target: str = "cluster"
-    names: Callable[[Call], str] | None = None
-    facts: Callable[[Call], Mapping[str, Fact]] | None = None
+    names: Callable[[AdminRequest], str] | None = None
+    facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
 
     def __post_init__(self) -> None:
         if not _PATH.fullmatch(self.path):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.api.rules import Permission
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.keys.secrets import RotatedSecret, SecretService
 from rivven.types import Operation
 
@@ -20,7 +21,7 @@ class RotatedSecretInfo(BaseModel):
 def routes(service: SecretService) -> list[Route]:
     """The rows of this module."""
 
-    async def rotate(call: Call) -> RotatedSecretInfo:
+    async def rotate(call: AdminRequest) -> RotatedSecretInfo:
         made: RotatedSecret = await service.rotate(call.path["name"])
         return RotatedSecretInfo(name=made.name, key_id=made.key_id, kept=made.kept)
 

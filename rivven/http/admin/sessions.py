@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
+from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.sessions import LiveSession, Sessions
 from rivven.types import Operation
 
@@ -30,10 +31,10 @@ class SessionInfo(BaseModel):
 def routes(sessions: Sessions) -> list[Route]:
     """The rows of this module."""
 
-    async def listing(call: Call) -> Listing[SessionInfo]:
+    async def listing(call: AdminRequest) -> Listing[SessionInfo]:
         return page(sessions.all(), lambda one: one.id, _shown, call.query)
 
-    async def kill(call: Call) -> None:
+    async def kill(call: AdminRequest) -> None:
         by = f"ended by {call.subject.principal}"
         if not sessions.kill(call.path["id"], by):
             raise not_found("there is no such session; it may have ended by itself")

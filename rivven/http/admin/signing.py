@@ -9,8 +9,9 @@ from collections.abc import Sequence
 
 from pydantic import BaseModel
 
+from rivven.api.rules import Permission
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.keys.operations import KeyService, Signing
 from rivven.security.keys.public_keys import PublicKey
 from rivven.types import Operation
@@ -62,11 +63,11 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
     """The rows of this module; `keys` is None without encryption."""
     signers = _Signers(keys, audit)
 
-    async def public_keys(call: Call) -> PublicKeysInfo:
+    async def public_keys(call: AdminRequest) -> PublicKeysInfo:
         found = await signers.public_keys(call.path["name"])
         return PublicKeysInfo(items=[_public(one) for one in found])
 
-    async def rotate_signing(call: Call) -> PublicKeyInfo:
+    async def rotate_signing(call: AdminRequest) -> PublicKeyInfo:
         return _public(await signers.rotate(call.path["name"]))
 
     return [

@@ -10,11 +10,12 @@ from __future__ import annotations
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from rivven.actions import WordError
+from rivven.api.rules import Filter
 from rivven.api.tokens import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import Asked, Call, Route, denied
+from rivven.http.admin.routes import AdminRequest, Route, denied
 from rivven.metadata.token_records import Token
 from rivven.metadata.tokens import (
     CIDRS_MAX,
@@ -35,8 +36,8 @@ TTL_DEFAULT_MS = 90 * 86_400_000
 
 PRINCIPAL_CHARACTERS_MAX = 256
 
-SEE = Asked("its owner, or describe-tokens on the owner, or describe on the token")
-CHANGE = Asked("its owner, or create-tokens on the owner; never with a token")
+SEE = Filter("its owner, or describe-tokens on the owner, or describe on the token")
+CHANGE = Filter("its owner, or create-tokens on the owner; never with a token")
 
 
 class TokenInfo(BaseModel):
@@ -136,16 +137,26 @@ class TokenQuery(PageQuery):
 def routes(tokens: TokenService) -> list[Route]:
     """The rows of this module."""
 
-    async def listing(call: Call) -> Listing[TokenInfo]:
+    async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()
         wanted = [one for one in tokens.all() if call.query.owner in ("", str(one.owner))]
         seen = await visible_tokens(call.access, wanted)
         return page(seen, lambda one: one.token_id, lambda one: _shown(one, tokens.now_ms()), call.query)
 
-    async def show(call: Call) -> TokenInfo:
+    async def show(call: AdminRequest) -> TokenInfo:
         return _shown(await _seen(call, tokens), tokens.now_ms())
 
-    async def create(call: Call) -> TokenSecret:
+    return [
+        Route(
+            "GET", "/v1/tokens", SEE, listing, "API tokens you may see", Listing[TokenInfo], query=TokenQuery
+        ),
+        Route("GET", "/v1/tokens/{id}", SEE, show, "One API token", TokenInfo),
+        *_changing(tokens),
+    ]
+
+
+def _changing(tokens: TokenService) -> list[Route]:
+    async def create(call: AdminRequest) -> TokenSecret:
         _refuse_tokens(call)
         asked: TokenRequest = call.body
         owner = call.subject.principal if asked.owner is None else Principal.parse(asked.owner)
@@ -164,23 +175,19 @@ def routes(tokens: TokenService) -> list[Route]:
         call.made = f"delegation-token:{token.token_id}"
         return _secret(token, new, tokens.now_ms())
 
-    async def rotate(call: Call) -> TokenSecret:
+    async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
         own = token.owner == call.subject.principal  # who rotates for another does not vouch for it
         made_with = call.identity.credential if own else NO_CREDENTIAL
         rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with)
         return _secret(*rotated, tokens.now_ms())
 
-    async def revoke(call: Call) -> TokenInfo:
+    async def revoke(call: AdminRequest) -> TokenInfo:
         token = _changeable(call, tokens)
         return _shown(await tokens.revoke(token.token_id), tokens.now_ms())
 
-    one, target = "/v1/tokens/{id}", "delegation-token:{id}"
+    path, target = "/v1/tokens/{id}", "delegation-token:{id}"
     return [
-        Route(
-            "GET", "/v1/tokens", SEE, listing, "API tokens you may see", Listing[TokenInfo], query=TokenQuery
-        ),
-        Route("GET", one, SEE, show, "One API token", TokenInfo),
         Route(
             "POST",
             "/v1/tokens",
@@ -196,7 +203,7 @@ def routes(tokens: TokenService) -> list[Route]:
         ),
         Route(
             "POST",
-            f"{one}/rotate",
+            f"{path}/rotate",
             CHANGE,
             rotate,
             "Give an API token a new secret",
@@ -208,7 +215,7 @@ def routes(tokens: TokenService) -> list[Route]:
         ),
         Route(
             "DELETE",
-            one,
+            path,
             CHANGE,
             revoke,
             "Revoke an API token for good; its sessions end",
@@ -219,7 +226,7 @@ def routes(tokens: TokenService) -> list[Route]:
     ]
 
 
-def _refuse_tokens(call: Call) -> None:
+def _refuse_tokens(call: AdminRequest) -> None:
     call.access.about_oneself()
     if not may_manage_tokens(call.subject, call.identity.credential):
         raise RivvenError(
@@ -228,13 +235,13 @@ def _refuse_tokens(call: Call) -> None:
         )
 
 
-def _require(call: Call, operation: Operation, owner: Principal) -> None:
+def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None:
     """For tokens of others."""
     if owner != call.subject.principal:
         call.require(operation, ResourceType.USER, str(owner))
 
 
-def _changeable(call: Call, tokens: TokenService) -> Token:
+def _changeable(call: AdminRequest, tokens: TokenService) -> Token:
     _refuse_tokens(call)
     token = tokens.find(call.path["id"])
     if token is None:
@@ -243,7 +250,7 @@ def _changeable(call: Call, tokens: TokenService) -> Token:
     return token
 
 
-async def _seen(call: Call, tokens: TokenService) -> Token:
+async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
     token = tokens.find(call.path["id"])
     if token is None:
         raise _missing(call)
@@ -253,7 +260,7 @@ async def _seen(call: Call, tokens: TokenService) -> Token:
     return token
 
 
-def _missing(call: Call) -> Exception:
+def _missing(call: AdminRequest) -> Exception:
     """404 for who may see any token of this id, else what somebody else's would get."""
     call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, call.path["id"])
     return not_found("there is no such token")

@@ -11,10 +11,11 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field, SecretStr
 
+from rivven.api.rules import Permission
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import FieldProblem, Problem, not_found
-from rivven.http.admin.routes import Call, Input, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.metadata.commands import AlterScram, ScramDeletion, StoreScram
 from rivven.metadata.service import MetadataService
 from rivven.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
@@ -104,17 +105,17 @@ class UserRoutes:
         self._entropy = entropy
         self._iterations = iterations
 
-    async def listing(self, call: Call) -> Listing[UserInfo]:
+    async def listing(self, call: AdminRequest) -> Listing[UserInfo]:
         """Every user."""
         return page(
             self._users.names(), lambda name: name, lambda name: self._shown(self._found(name)), call.query
         )
 
-    async def show(self, call: Call) -> UserInfo:
+    async def show(self, call: AdminRequest) -> UserInfo:
         """One user."""
         return self._shown(self._found(call.path["name"]))
 
-    async def create(self, call: Call) -> PasswordSet:
+    async def create(self, call: AdminRequest) -> PasswordSet:
         """Make a user; 409 when there is one."""
         name = call.body.name
         try:
@@ -128,11 +129,11 @@ class UserRoutes:
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
         return await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
 
-    async def set_password(self, call: Call) -> PasswordSet:
+    async def set_password(self, call: AdminRequest) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""
         return await self._set_password(self._own(call).name, call.body.password)
 
-    async def change(self, call: Call) -> UserInfo:
+    async def change(self, call: AdminRequest) -> UserInfo:
         """Enable, disable, add to groups, take out of groups."""
         name, body = self._own(call).name, call.body
         command = AlterUser(
@@ -145,7 +146,7 @@ class UserRoutes:
         await self._metadata.submit(command)
         return self._shown(self._found(name))
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: AdminRequest) -> None:
         """Remove every credential and setting; its sessions end."""
         user = self._own(call)
         deletions = tuple(ScramDeletion(user.name, mechanism.code) for mechanism, _ in user.mechanisms)
@@ -171,7 +172,7 @@ class UserRoutes:
             raise not_found("there is no such user")
         return user
 
-    def _own(self, call: Call) -> User:
+    def _own(self, call: AdminRequest) -> User:
         """A user that may be changed here."""
         user = self._found(call.path["name"])
         if user.source == "file":

@@ -9,8 +9,9 @@ from typing import Any
 from uuid import UUID
 
 from rivven.api import acls, cluster_admin, configs, credentials, producers, topic_partitions, topics
-from rivven.api.dispatch import Call, Dispatch
+from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
+from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
@@ -165,7 +166,7 @@ class World:
         for deny_all, engine in ((False, authorizer), (True, DenyAll())):
             self._dispatch[deny_all] = Dispatch(
                 table,
-                AuthorizerChain({"test": engine}, () if deny_all else ["User:admin"]),
+                Gate(AuthorizerChain({"test": engine}, () if deny_all else ["User:admin"])),
                 SystemClock(),
                 Silent(),
                 _no_raw_tokens,
@@ -272,7 +273,7 @@ class World:
         header = request_header_bytes(RequestHeader(key, version, 3, "test"))
         frame = memoryview(bytearray(header + write_request(key, version, request)))
         call = dispatch.accept(session, frame)
-        assert isinstance(call, Call)
+        assert isinstance(call, KafkaRequest)
         buffers = dispatch.encode(call, await dispatch.perform(call))
         answer = b"".join(buffers)[4:]
         correlation, position = parse_response_header(key, version, answer)

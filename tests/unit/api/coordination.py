@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.api import group_offsets, groups
-from rivven.api.dispatch import Call, Dispatch
+from rivven.api.dispatch import Dispatch, KafkaRequest
+from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
@@ -62,7 +63,7 @@ class Coordination:
         table = Table(self._rows())
         self._dispatch = Dispatch(
             table,
-            AuthorizerChain({"test": authorizer}, ["User:admin"]),
+            Gate(AuthorizerChain({"test": authorizer}, ["User:admin"])),
             SystemClock(),
             Silent(),
             _no_raw_tokens,
@@ -115,7 +116,7 @@ class Coordination:
         header = request_header_bytes(RequestHeader(key, version, 3, "app"))
         frame = memoryview(bytearray(header + write_request(key, version, request)))
         call = self._dispatch.accept(session, frame)
-        assert isinstance(call, Call)
+        assert isinstance(call, KafkaRequest)
         buffers = self._dispatch.encode(call, await self._dispatch.perform(call))
         answer = b"".join(buffers)[4:]
         correlation, position = parse_response_header(key, version, answer)

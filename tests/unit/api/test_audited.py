@@ -9,8 +9,9 @@ from uuid import UUID
 import pytest
 
 from rivven.api.audited import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, Audited
-from rivven.api.dispatch import Call, Dispatch
-from rivven.api.rules import Split, keep_list, list_items
+from rivven.api.dispatch import Dispatch, KafkaRequest
+from rivven.api.gate import Gate
+from rivven.api.rules import Split
 from rivven.api.table import UNAUDITED, Row, Table
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import SinkFailed
@@ -33,19 +34,13 @@ def row(handler: Any, audited: Audited | None = CREATE_TOPICS) -> Row:
     def deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
         response.topics.append(_Created(name=item.name, error_code=code))
 
-    rule = Split(
-        Operation.CREATE,
-        ResourceType.TOPIC,
-        items=list_items("topics", "name"),
-        keep=keep_list("topics"),
-        deny=deny,
-    )
+    rule = Split(Operation.CREATE, ResourceType.TOPIC, deny=deny)
     return Row(ApiKey.CREATE_TOPICS, (rule,), handler, audited=audited)
 
 
 def dispatch(world: World, made: Row, *, allow: bool = True) -> Dispatch:
     chain = AuthorizerChain({"test": AllowAll() if allow else DenyAll()}, observer=world.trail)
-    return Dispatch(Table([made]), chain, SystemClock(), Observer(), raw_token, world.trail)
+    return Dispatch(Table([made]), Gate(chain, world.trail), SystemClock(), Observer(), raw_token)
 
 
 def request(*names: str, validate_only: bool = False) -> m.CreateTopicsRequest:
@@ -55,7 +50,7 @@ def request(*names: str, validate_only: bool = False) -> m.CreateTopicsRequest:
 
 async def call(world: World, made: Dispatch, asked: Any) -> Any:
     accepted = made.accept(session(), frame(ApiKey.CREATE_TOPICS, 7, asked))
-    assert isinstance(accepted, Call)
+    assert isinstance(accepted, KafkaRequest)
     return await world.done(made.perform(accepted))
 
 
@@ -141,7 +136,7 @@ async def test_a_change_whose_connection_went_away_is_said_to_be_unknown() -> No
 
     made = dispatch(world, row(handler))
     accepted = made.accept(session(), frame(ApiKey.CREATE_TOPICS, 7, request("a")))
-    assert isinstance(accepted, Call)
+    assert isinstance(accepted, KafkaRequest)
     task = asyncio.ensure_future(made.perform(accepted))
     while not started.is_set():
         await world.run()

@@ -4,8 +4,9 @@ import logging
 
 import pytest
 
-from rivven.api.dispatch import Call, Dispatch, NotAuthenticated
-from rivven.api.rules import Filter, Open, Require, Split, keep_list, list_items
+from rivven.api.dispatch import Dispatch, KafkaRequest
+from rivven.api.gate import Gate, NotAuthenticated
+from rivven.api.rules import Filter, Open, Require, Split
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
@@ -77,7 +78,11 @@ async def raw_token(session, token):
 def dispatch(row: Row, authorizer=None) -> tuple[Dispatch, Observer]:
     observer = Observer()
     made = Dispatch(
-        Table([row]), AuthorizerChain({"test": authorizer or AllowAll()}), SystemClock(), observer, raw_token
+        Table([row]),
+        Gate(AuthorizerChain({"test": authorizer or AllowAll()})),
+        SystemClock(),
+        observer,
+        raw_token,
     )
     return made, observer
 
@@ -96,15 +101,7 @@ def delete_records_row(handler) -> Row:
 
     return Row(
         ApiKey.DELETE_RECORDS,
-        (
-            Split(
-                Operation.DELETE,
-                ResourceType.TOPIC,
-                items=list_items("topics", "name"),
-                keep=keep_list("topics"),
-                deny=deny,
-            ),
-        ),
+        (Split(Operation.DELETE, ResourceType.TOPIC, deny=deny),),
         handler,
     )
 
@@ -113,7 +110,7 @@ def heartbeat_row(handler) -> Row:
     def denied(request, version, code):
         return m.HeartbeatResponse(error_code=code)
 
-    rule = Require(Operation.READ, ResourceType.GROUP, denied=denied, name=lambda request: request.group_id)
+    rule = Require(Operation.READ, ResourceType.GROUP, denied=denied)
     return Row(ApiKey.HEARTBEAT, (rule,), handler)
 
 
@@ -158,7 +155,7 @@ async def test_api_versions_above_ours_is_answered_in_version_0() -> None:
     made, _ = dispatch(row)
     header = ApiKey.API_VERSIONS.to_bytes(2, "big") + (99).to_bytes(2, "big") + (5).to_bytes(4, "big")
     answer = made.accept(session(None), memoryview(bytearray(header + b"\xff" * 30)))
-    assert not isinstance(answer, Call)
+    assert not isinstance(answer, KafkaRequest)
     correlation, response = decode(ApiKey.API_VERSIONS, 0, answer)
     assert correlation == 5
     assert response.error_code == ErrorCode.UNSUPPORTED_VERSION

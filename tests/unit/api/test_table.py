@@ -2,11 +2,12 @@
 
 import pytest
 
-from rivven.api.rules import Filter, Open, Require, Split, keep_list, list_items
+from rivven.api.rules import Filter, Open, Require, Split
 from rivven.api.table import Row, Table
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.protocol.entities import entity_field
 from rivven.types import Operation, ResourceType
 
 
@@ -18,7 +19,7 @@ def _denied(request, version, code):
     return m.HeartbeatResponse(error_code=code)
 
 
-REQUIRE = Require(Operation.READ, ResourceType.GROUP, denied=_denied, name=lambda request: request.group_id)
+REQUIRE = Require(Operation.READ, ResourceType.GROUP, denied=_denied)
 
 
 @pytest.mark.parametrize(
@@ -48,13 +49,7 @@ def test_the_failure_answer_of_a_split_row_names_every_item() -> None:
     def deny(response, item, version, code):
         response.results.append(entry(group_id=item, error_code=code))
 
-    split = Split(
-        Operation.DELETE,
-        ResourceType.GROUP,
-        items=lambda request, version: [(name, name) for name in request.groups_names],
-        keep=keep_list("groups_names"),
-        deny=deny,
-    )
+    split = Split(Operation.DELETE, ResourceType.GROUP, deny=deny)
     row = Row(ApiKey.DELETE_GROUPS, (split,), _handler)
     request = m.DeleteGroupsRequest(groups_names=["a", "b"])
     answer = row.failure(request, 2, ErrorCode.UNKNOWN_SERVER_ERROR)
@@ -62,4 +57,19 @@ def test_the_failure_answer_of_a_split_row_names_every_item() -> None:
 
 
 def test_items_of_a_null_list_are_none() -> None:
-    assert list_items("topics", "name")(m.MetadataRequest(topics=None), 1) == []
+    assert entity_field(m.MetadataRequest, "topicName").items(m.MetadataRequest(topics=None)) == []
+
+
+@pytest.mark.parametrize(
+    ("key", "rule", "reason"),
+    [
+        (ApiKey.METADATA, REQUIRE, "exactly one groupId"),
+        (ApiKey.OFFSET_FETCH, REQUIRE, "exactly one groupId"),
+        (ApiKey.FETCH, Split(Operation.READ, ResourceType.TOPIC, _denied), "exactly one topicName"),
+        (ApiKey.DELETE_GROUPS, REQUIRE, "a list needs Split"),
+        (ApiKey.HEARTBEAT, Split(Operation.READ, ResourceType.GROUP, _denied), "needs Require"),
+    ],
+)
+def test_a_rule_that_could_miss_a_name_is_refused(key: ApiKey, rule, reason: str) -> None:
+    with pytest.raises(ValueError, match=reason):
+        Row(key, (rule,), _handler)

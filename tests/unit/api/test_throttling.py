@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rivven.api.context import RequestContext
-from rivven.api.throttling import GROUP_APIS, Busy, Throttling, Usage
+from rivven.api.throttling import GROUP_APIS, Throttling, Timed, Usage
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -70,7 +70,7 @@ def test_produced_bytes_are_charged_before_the_handler_and_told_by_the_answer() 
     usage = world.throttling.begin(ApiKey.PRODUCE, request)
     assert usage is not None
     assert world.throttling.charge_produced(context, usage, request) == pytest.approx(2000, abs=50)
-    assert world.throttling.charge(context, usage, request, None) == usage.silence_ms
+    assert world.throttling.charge(context, usage, request, None) == usage.throttle_ms
     assert world.heard.quotas == [PRODUCE_BYTES]
 
 
@@ -187,7 +187,7 @@ async def test_busy_counts_work_and_not_waiting() -> None:
         await asyncio.sleep(0.05)
         return "done"
 
-    assert await Busy(work(), usage) == "done"
+    assert await Timed(work(), usage) == "done"
     assert 0 < usage.busy_s < 0.04
 
 
@@ -197,13 +197,13 @@ async def test_errors_and_cancellation_pass_through_busy() -> None:
         raise ValueError("no")
 
     with pytest.raises(ValueError, match="no"):
-        await Busy(fail(), Usage())
+        await Timed(fail(), Usage())
 
     async def wait() -> None:
         await asyncio.Event().wait()
 
     async def busy() -> None:
-        await Busy(wait(), Usage())
+        await Timed(wait(), Usage())
 
     task = asyncio.ensure_future(busy())
     await asyncio.sleep(0)

@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
+from rivven.api.rules import Self_
 from rivven.http.admin.pages import LIMIT_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, from_error
-from rivven.http.admin.routes import Call, Input, Media, Raw, Route, Self_
+from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.security.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client
 from rivven_client.admin import AdminApi, path
@@ -30,29 +31,29 @@ class Thing(Input):
     name: str
 
 
-async def one(call: Call) -> Thing:
+async def one(call: AdminRequest) -> Thing:
     return Thing(name=call.path["name"])
 
 
-async def many(call: Call) -> Listing[Thing]:
+async def many(call: AdminRequest) -> Listing[Thing]:
     return page(NAMES, str, lambda name: Thing(name=name), call.query)
 
 
-async def echo(call: Call) -> Thing:
+async def echo(call: AdminRequest) -> Thing:
     return Thing(name=f"{call.body.name} by {call.subject.mechanism}")
 
 
-async def gone(_call: Call) -> None:
+async def gone(_call: AdminRequest) -> None:
     return None
 
 
-async def failing(call: Call) -> Thing:
+async def failing(call: AdminRequest) -> Thing:
     if call.path["name"] == "busy":
         raise from_error(KeysBusy("a rewrap is under way"))
     raise Problem(int(call.path["name"]), "as it is")
 
 
-async def text(_call: Call) -> Raw:
+async def text(_call: AdminRequest) -> Raw:
     return Raw(b"not JSON")
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from rivven.api.authentication import versions_failure
 from rivven.api.context import RequestContext
 from rivven.api.dispatch import Dispatch
+from rivven.api.gate import Gate
 from rivven.api.memory import MemoryBudget
 from rivven.api.metadata import METADATA_RULES, metadata_failure
 from rivven.api.produce import PRODUCE_RULES
@@ -78,7 +79,7 @@ class Wired:
             Row(ApiKey.API_VERSIONS, (Open(),), self._answer, failed=versions_failure),
         ]
         self.dispatch = Dispatch(
-            Table(rows), AuthorizerChain({"allow": AllowAll()}), SystemClock(), Silent(), no_raw_tokens
+            Table(rows), Gate(AuthorizerChain({"allow": AllowAll()})), SystemClock(), Silent(), no_raw_tokens
         )
         core = ProtocolCore()
         self.session = Session(LISTENER, "10.0.0.1", exchange)

@@ -10,11 +10,13 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from rivven.api.gate import Gate
+from rivven.audit.trail import AuditTrail
 from rivven.config.values import Address
 from rivven.http.admin.application import build_application
 from rivven.http.admin.authentication import RequestAuthentication
+from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import OpenApiDocument
-from rivven.http.admin.guard import ChangeAudit, Guard
 from rivven.http.admin.routes import Route
 from rivven.http.admin.server import AdminServer
 from rivven.security.admission import Admission
@@ -161,7 +163,7 @@ async def serving(
     pki: Pki,
     *,
     engine: Authorizer | None = None,
-    audit: ChangeAudit | None = None,
+    audit: AuditTrail | None = None,
     admission: Admission | None = None,
     client_ca: Path | None = None,
     tls: bool = True,
@@ -186,9 +188,9 @@ async def serving(
             certificates=doors.certificates,
             anonymous=anonymous,
         )
-        guard = Guard(authentication, chain_of(engine or AllowAll()), clock, audit)
+        dispatch = AdminDispatch(authentication, Gate(chain_of(engine or AllowAll()), audit), clock)
         document = OpenApiDocument()
-        return build_application([*rows, *document.routes()], guard, document, NAMES, "0")
+        return build_application([*rows, *document.routes()], dispatch, document, NAMES, "0")
 
     server = AdminServer("127.0.0.1:0")
     server.open(admission, (lambda: server_tls) if tls else None, build)  # type: ignore[arg-type]

@@ -10,13 +10,16 @@ from typing import Any, cast
 import pytest
 from pydantic import Field
 
+from rivven.api.gate import Gate
+from rivven.api.rules import Filter, Open, Permission, Self_
+from rivven.audit.events import AuditEvent
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authentication import RequestAuthentication
-from rivven.http.admin.guard import Guard
+from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Asked, Call, Input, Media, Open, Permission, Raw, Route, Self_
+from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.security.authn.authenticator import Authenticated
 from rivven.security.authz.access import Access
 from rivven.security.authz.authorizer import Subject
@@ -38,29 +41,29 @@ class Rows:
     """Rows that remember what reached their handlers."""
 
     def __init__(self) -> None:
-        self.calls: list[Call] = []
+        self.calls: list[AdminRequest] = []
 
-    async def _thing(self, call: Call) -> Thing:
+    async def _thing(self, call: AdminRequest) -> Thing:
         self.calls.append(call)
         return call.body if isinstance(call.body, Thing) else Thing(name=call.path["name"])
 
-    async def _things(self, call: Call) -> Listing[Thing]:
+    async def _things(self, call: AdminRequest) -> Listing[Thing]:
         return page(["a", "b", "c"], str, lambda name: Thing(name=name), call.query)
 
-    async def _nothing(self, call: Call) -> None:
+    async def _nothing(self, call: AdminRequest) -> None:
         self.calls.append(call)
 
-    async def _text(self, _call: Call) -> Raw:
+    async def _text(self, _call: AdminRequest) -> Raw:
         return Raw(b"text\n")
 
-    async def _asking(self, call: Call) -> Thing:
+    async def _asking(self, call: AdminRequest) -> Thing:
         call.require(Operation.DESCRIBE_TOKENS, ResourceType.USER, "bob")
         return Thing(name="bob")
 
-    async def _forgetful(self, _call: Call) -> Thing:
+    async def _forgetful(self, _call: AdminRequest) -> Thing:
         return Thing(name="bob")
 
-    async def _failing(self, call: Call) -> Thing:
+    async def _failing(self, call: AdminRequest) -> Thing:
         kind = call.path["name"]
         if kind == "problem":
             raise Problem(404, "no such thing")
@@ -71,7 +74,7 @@ class Rows:
     def rows(self) -> list[Route]:
         user = Permission(Operation.DESCRIBE_TOKENS, ResourceType.USER, "{name}")
         alter = Permission(Operation.ALTER)
-        asked = Asked("describe-tokens on the user named")
+        asked = Filter("describe-tokens on the user named")
         return [
             Route("GET", "/open", Open("a probe"), self._text, "Open", Media("text/plain; charset=utf-8")),
             Route("GET", "/v1/me", Self_("about the caller"), self._forgetful, "Me", Thing),
@@ -103,20 +106,20 @@ class Trail:
         self.lines: list[tuple[str, str, str, int | None]] = []
         self.full = False
 
-    async def intent(self, route: Route, call: Call) -> None:
+    async def intent(self, event: AuditEvent) -> None:
         if self.full:
             raise RivvenError("full", ErrorCode.KAFKA_STORAGE_ERROR)
-        self._add("intent", route, call, None)
+        self._add("intent", event)
 
-    async def result(self, route: Route, call: Call, problem: Problem | None) -> None:
-        self._add("result", route, call, problem.status if problem else None)
+    async def result(self, event: AuditEvent) -> None:
+        self._add("result", event)
 
-    def abandoned(self, route: Route, call: Call) -> None:
-        self._add("abandoned", route, call, None)
+    def event(self, event: AuditEvent) -> None:
+        self._add("abandoned", event)
 
-    def _add(self, what: str, route: Route, call: Call, status: int | None) -> None:
-        assert route.audited is not None
-        self.lines.append((what, route.audited, route.named_target(call.path), status))
+    def _add(self, what: str, event: AuditEvent) -> None:
+        status = int(event.reason.split()[0]) if event.result == "failure" else None
+        self.lines.append((what, event.event_type, event.resource, status))
 
 
 @pytest.fixture
@@ -321,17 +324,19 @@ async def test_the_document_says_what_rows_say(served: Served, rows: Rows) -> No
 async def test_a_change_nobody_waited_for_is_recorded_as_such(trail: Trail) -> None:
     begun = asyncio.Event()
 
-    async def slow(_call: Call) -> None:
+    async def slow(_call: AdminRequest) -> None:
         begun.set()
         await asyncio.Event().wait()
 
     alter = Permission(Operation.ALTER)
     row = Route("DELETE", "/v1/x", alter, slow, "Slow", status=204, audited="topic_delete", target="topic:x")
     subject = Subject(Principal("User", "a"), "10.0.0.1", "admin")
-    call = Call(subject, Authenticated(subject.principal), Access(subject, AuthorizerChain({})), {}, 0, "1")
+    call = AdminRequest(
+        subject, Authenticated(subject.principal), Access(subject, AuthorizerChain({})), {}, 0, "1"
+    )
     nobody = cast(RequestAuthentication, None)
-    guard = Guard(nobody, AuthorizerChain({}), SystemClock(), trail)
-    task = asyncio.create_task(guard.perform(row, call))
+    dispatch = AdminDispatch(nobody, Gate(AuthorizerChain({}), trail), SystemClock())
+    task = asyncio.create_task(dispatch.perform(row, call))
     await begun.wait()
     task.cancel()
     with pytest.raises(asyncio.CancelledError):

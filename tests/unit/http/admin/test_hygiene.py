@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from rivven.api.rules import Open, Self_
 from rivven.http.admin import hygiene
 from rivven.http.admin.hygiene import BODY_BYTES_MAX, HEADERS_MAX, host_name
-from rivven.http.admin.routes import Call, Input, Media, Open, Raw, Route, Self_
+from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from tests.shipped.pki import Pki
 from tests.unit.http.admin.serving import ALICE, Served, serving
 
@@ -21,11 +22,11 @@ class Text(Input):
     text: str
 
 
-async def echo(call: Call) -> Text:
+async def echo(call: AdminRequest) -> Text:
     return Text(text=str(len(call.body.text)))
 
 
-async def yes(_call: Call) -> Raw:
+async def yes(_call: AdminRequest) -> Raw:
     return Raw(b"yes")
 
 

@@ -10,9 +10,10 @@ from uuid import UUID
 import pytest
 from pydantic import ValidationError
 
+from rivven.api.rules import Permission
 from rivven.http.admin import keys as module
 from rivven.http.admin.problems import Problem, from_error
-from rivven.http.admin.routes import UNSAFE, Call, Permission, Raw, Route
+from rivven.http.admin.routes import UNSAFE, AdminRequest, Raw, Route
 from rivven.security.authn.authenticator import Authenticated
 from rivven.security.authz.access import Access
 from rivven.security.authz.authorizer import Subject
@@ -108,7 +109,7 @@ class World:
         self.rows: dict[tuple[str, str], Route] = {
             (row.method, row.path): row for row in module.routes(keys, Audit())
         }
-        self.last: Call | None = None
+        self.last: AdminRequest | None = None
 
     async def __call__(
         self, method: str, path: str, parameters: dict[str, str] | None = None, /, **body: Any
@@ -116,7 +117,7 @@ class World:
         row = self.rows[method, f"/v1/keys{path}"]  # type: ignore[index]
         subject = Subject(ALICE, "10.0.0.1")
         access = Access(subject, AuthorizerChain({"all": AllowAll()}))
-        call = Call(subject, Authenticated(ALICE), access, parameters or {}, 1, "r")
+        call = AdminRequest(subject, Authenticated(ALICE), access, parameters or {}, 1, "r")
         call.query = row.query() if row.query is not None else None
         call.body = row.request(**body) if row.request is not None else None
         self.last = call

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from rivven.api.rules import Permission
 from rivven.http.admin.pages import PageQuery
 from rivven.http.admin.policies import routes
-from rivven.http.admin.routes import Call, Permission
+from rivven.http.admin.routes import AdminRequest
 from rivven.security.authn.authenticator import Authenticated
 from rivven.security.authz.access import Access
 from rivven.security.authz.chain import AuthorizerChain
@@ -23,7 +24,7 @@ POLICIES = """
 async def listed(chain: AuthorizerChain, **query: object) -> tuple[list[dict[str, object]], str | None]:
     [row] = routes(chain)
     subject = user()
-    call = Call(
+    call = AdminRequest(
         subject,
         Authenticated(subject.principal),
         Access(subject, chain),

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from rivven.api.rules import Permission
 from rivven.http.admin import revocations as module
-from rivven.http.admin.routes import Call, Permission
+from rivven.http.admin.routes import AdminRequest
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.controller import MetadataMachine
 from rivven.metadata.revocations import Revocations
@@ -42,7 +43,7 @@ class World:
         row = self.rows[method]
         subject = Subject(ADMIN, "10.0.0.1")
         access = Access(subject, AuthorizerChain({"all": AllowAll()}))
-        call = Call(subject, Authenticated(ADMIN), access, {"id": entry}, NOW_MS, "r")
+        call = AdminRequest(subject, Authenticated(ADMIN), access, {"id": entry}, NOW_MS, "r")
         if row.query is not None:
             call.query = row.query()
         if row.request is not None:

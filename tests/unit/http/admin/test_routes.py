@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from rivven.http.admin.routes import Call, Permission, Route, Self_, filled
+from rivven.api.rules import Permission, Self_
+from rivven.http.admin.routes import AdminRequest, Route, filled
 from rivven.types import Operation, ResourceType
 
 
@@ -15,7 +16,7 @@ class Body(BaseModel):
     name: str
 
 
-async def nothing(_call: Call) -> None:
+async def nothing(_call: AdminRequest) -> None:
     return None
 
 
@@ -38,7 +39,7 @@ def test_a_row_names_what_it_asks_for_and_what_it_changes() -> None:
     assert one.parameters == ("name",)
     assert one.named_target({"name": "{name}"}) == "user:{name}"
     assert isinstance(one.permission, Permission)
-    assert one.permission.resource({"name": "alice"}) == "alice"
+    assert filled(one.permission.name, {"name": "alice"}) == "alice"
     assert str(one.permission) == "alter on user {name}"
     assert str(Permission(Operation.DESCRIBE)) == "describe on the cluster"
 

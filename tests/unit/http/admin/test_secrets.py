@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from rivven.http.admin.routes import UNSAFE, Call, Permission
+from rivven.api.rules import Permission
+from rivven.http.admin.routes import UNSAFE, AdminRequest
 from rivven.http.admin.secrets import routes
 from rivven.security.authn.authenticator import Authenticated
 from rivven.security.authz.access import Access
@@ -23,7 +24,7 @@ async def test_a_rotation_is_answered_and_audited() -> None:
     [row] = routes(Secrets())
     subject = Subject(Principal("User", "alice"), "10.0.0.1")
     access = Access(subject, AuthorizerChain({}))
-    call = Call(subject, Authenticated(subject.principal), access, {"name": "token-hash"}, 1, "r")
+    call = AdminRequest(subject, Authenticated(subject.principal), access, {"name": "token-hash"}, 1, "r")
     answer = await row.handler(call)
     assert answer.model_dump() == {"name": "token-hash", "key_id": "aa", "kept": 2}  # type: ignore[union-attr]
     assert row.permission == Permission(Operation.ALTER) and row.method in UNSAFE

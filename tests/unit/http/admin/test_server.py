@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from rivven.api.rules import Self_
 from rivven.http.admin import connection, server
-from rivven.http.admin.routes import Call, Media, Raw, Route, Self_
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.http.admin.server import AdminServer
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.pki import Pki, make_pki
@@ -22,11 +23,11 @@ GET = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\n"
 HELLO = GET + b"Authorization: " + ALICE.encode() + b"\r\n\r\n"
 
 
-async def me(call: Call) -> Raw:
+async def me(call: AdminRequest) -> Raw:
     return Raw(f"{call.subject.principal} by {call.subject.mechanism}".encode())
 
 
-async def slow(_call: Call) -> Raw:
+async def slow(_call: AdminRequest) -> Raw:
     await asyncio.sleep(30)
     return Raw(b"late")
 

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
+from rivven.api.rules import Permission
 from rivven.api.session import Session
 from rivven.http.admin import sessions as module
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Permission
+from rivven.http.admin.routes import AdminRequest
 from rivven.security.authn.authenticator import Authenticated, Credential
 from rivven.security.authz.access import Access
 from rivven.security.authz.authorizer import Subject
@@ -42,7 +43,7 @@ class World:
         row = self.rows[method]
         subject = Subject(ADMIN, "10.0.0.1")
         access = Access(subject, AuthorizerChain({"all": AllowAll()}))
-        call = Call(subject, Authenticated(ADMIN), access, {"id": session_id}, 0, "r")
+        call = AdminRequest(subject, Authenticated(ADMIN), access, {"id": session_id}, 0, "r")
         if row.query is not None:
             call.query = row.query(**query)
         return await row.handler(call)

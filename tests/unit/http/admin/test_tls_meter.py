@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.http.admin.routes import Call, Media, Raw, Route, Self_
+from rivven.api.rules import Self_
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.http.admin.tls_meter import BYTES_PER_DATA, DATALESS_BYTES_MAX, TURN_BYTES_MAX, TlsMeter
 from tests.shipped.pki import Pki
 from tests.unit.http.admin.serving import ALICE, Served, serving
@@ -18,7 +19,7 @@ from tests.unit.server.tls_records import DATA, Client13
 HELLO = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\nAuthorization: " + ALICE.encode() + b"\r\n\r\n"
 
 
-async def me(call: Call) -> Raw:
+async def me(call: AdminRequest) -> Raw:
     return Raw(f"{call.subject.principal}".encode())
 
 

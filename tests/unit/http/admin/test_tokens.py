@@ -11,7 +11,7 @@ from pydantic import ValidationError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import tokens
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.security.authn.authenticator import Authenticated, Credential
 from rivven.security.authn.token_text import parse_token
 from rivven.security.authz.access import Access
@@ -45,7 +45,7 @@ class Caller:
         row: Route = self.rows[method, path]  # type: ignore[index]
         subject = Subject(who, "10.0.0.1", "admin", tls=True)
         access = Access(subject, self._world.chain)
-        call = Call(
+        call = AdminRequest(
             subject,
             Authenticated(who, credential=credential),
             access,

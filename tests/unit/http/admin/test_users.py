@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from rivven.api.rules import Permission
 from rivven.clock import SystemClock
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import users as module
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import Call, Permission, Route
+from rivven.http.admin.routes import AdminRequest, Route
 from rivven.metadata import users
 from rivven.metadata.service import MetadataService
 from rivven.metadata.users import DynamicUsers
@@ -59,7 +60,7 @@ class World:
         row: Route = self.rows[method, path]  # type: ignore[index]
         subject = Subject(ADMIN, "10.0.0.1", "admin", tls=True)
         return await row.handler(
-            Call(
+            AdminRequest(
                 subject,
                 Authenticated(ADMIN),
                 Access(subject, chain_of()),

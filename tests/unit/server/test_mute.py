@@ -2,7 +2,7 @@
 
 import asyncio
 
-from rivven.server.silence import Silence
+from rivven.server.mute import MuteTimer
 
 
 async def test_the_longest_silence_counts_and_its_end_is_told_once() -> None:
@@ -14,7 +14,7 @@ async def test_the_longest_silence_counts_and_its_end_is_told_once() -> None:
         ended.append(loop.time())
         over.set()
 
-    silence = Silence(loop, end)
+    silence = MuteTimer(loop, end)
     assert not silence.active
     started = loop.time()
     silence.extend(1)

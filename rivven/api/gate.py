@@ -1,0 +1,148 @@
+"""The gate that every request passes, whether it came over the Kafka protocol or the Admin API.
+
+It asks who the caller is (`access`) and whether the caller may do this (`authorize`). Then it records the
+intent, runs the handler and records the result (`perform`). It must not know a wire format: `api.dispatch`
+and `http.admin.dispatch` translate their protocol into a `Request`.
+"""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Generator, Iterable
+from typing import Any, ClassVar
+
+from rivven.api.rules import Filter, Open, Permission, Rule, Split
+from rivven.audit.events import AuditEvent
+from rivven.audit.sinks import AuditUnavailable
+from rivven.audit.trail import AuditTrail
+from rivven.errors import RivvenError
+from rivven.protocol.exceptions import ProtocolError
+from rivven.security.authz.access import Access
+from rivven.security.authz.authorizer import Subject
+from rivven.security.authz.chain import AuthorizerChain
+
+
+class NotAuthenticated(ProtocolError):
+    """A request that needs an identity came before there was one, or after its session ended."""
+
+
+class Request(ABC):
+    """What the gate needs to know of a request. Its `str` names the API or route in log lines."""
+
+    __slots__ = ("access", "rules")
+
+    log: ClassVar[logging.Logger]
+    access: Access
+    rules: tuple[Rule, ...]
+
+    @abstractmethod
+    def resources(self, rule: Permission | Split) -> Iterable[tuple[str, Any]]:
+        """The name of each resource that the rule is about, with the item of the request that names it."""
+
+    @abstractmethod
+    def deny(self, rule: Permission | Split, denied: list[Any], allowed: list[Any]) -> None:
+        """Keep the denied items from the handler. A denied `Permission` refuses the whole request."""
+
+    @abstractmethod
+    def handle(self) -> Awaitable[Any]:
+        """Run the handler and return its answer."""
+
+    @abstractmethod
+    async def failure(self, error: Exception | None) -> Any:
+        """The answer for a failed handler. Only a RivvenError may be shown to the caller."""
+
+    async def unrecorded(self, error: RivvenError) -> Any:
+        """The answer for a change that was not made because its intent could not be stored."""
+        return await self.failure(error)
+
+    def discloses(self, answer: Any) -> bool:
+        """Whether the answer could hold something that needs a permission."""
+        return True
+
+    @abstractmethod
+    async def intents(self) -> list[AuditEvent]:
+        """The audit events before the handler. There are none if the request changes nothing."""
+
+    @abstractmethod
+    async def results(self, answer: Any) -> list[AuditEvent]:
+        """The audit events after the handler."""
+
+    @abstractmethod
+    def abandoned(self) -> list[AuditEvent]:
+        """The audit events for a handler that was cancelled, so that its result is unknown."""
+
+
+class Gate:
+    """Belongs to the event loop and keeps nothing about callers."""
+
+    def __init__(self, chain: AuthorizerChain, trail: AuditTrail | None = None) -> None:
+        self._chain = chain
+        self.trail = trail
+
+    def access(self, rule: Rule, subject: Subject | None, what: str) -> Access:
+        """The rights of a request whose first rule is `rule`. An open request has none, whoever sent it."""
+        if type(rule) is Open:
+            return Access(None, self._chain)
+        if subject is None:
+            raise NotAuthenticated(f"{what} without an identity")
+        return Access(subject, self._chain)
+
+    def authorize(self, request: Request) -> Generator[None, None, None]:
+        """Apply the rules in order. Yields after each question, so that a long request can pause."""
+        access = request.access
+        for rule in request.rules:
+            if isinstance(rule, Split):
+                if rule.unless is not None and access.probe_cluster(rule.unless):
+                    continue
+            elif not isinstance(rule, Permission):
+                continue
+            allowed, denied = [], []
+            for name, item in request.resources(rule):
+                if access.decide(rule.operation, rule.resource_type, name).allowed:
+                    allowed.append(item)
+                else:
+                    denied.append(item)
+                yield
+            if denied:
+                request.deny(rule, denied, allowed)
+                if isinstance(rule, Permission):
+                    return
+
+    async def perform(self, request: Request) -> Any:
+        """Answer an authorised request. A change is made only after its intent has been stored."""
+        trail = self.trail
+        if trail is None or not (intents := await request.intents()):
+            return await _handle(request)
+        try:
+            await trail.intent(*intents)
+        except RivvenError as error:
+            request.log.error("%s is refused: %s", request, error)
+            return await request.unrecorded(error)
+        try:
+            answer = await _handle(request)
+        except BaseException:
+            for event in request.abandoned():
+                trail.event(event)
+            raise
+        try:
+            await trail.result(*await request.results(answer))
+        except AuditUnavailable as error:
+            # The change is made and its intent is recorded. A client that got an error would repeat it.
+            request.log.error("the result of %s is not recorded yet: %s", request, error)
+        return answer
+
+
+async def _handle(request: Request) -> Any:
+    try:
+        answer = await request.handle()
+    except RivvenError as error:
+        request.log.info("%s failed: %s", request, error)
+        answer = await request.failure(error)
+    except Exception as error:
+        request.log.exception("unexpected error in %s", request)
+        answer = await request.failure(error)
+    if not request.access.used and Filter in map(type, request.rules) and request.discloses(answer):
+        request.log.error("%s answered without asking for authorisation", request)
+        return await request.failure(None)
+    return answer

@@ -1,0 +1,145 @@
+"""Translates between requests of the Admin API and the gate. It must not know the web framework.
+
+A request passes in two steps, so that its body is not read before the caller may use the route.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from itertools import count
+from typing import Any
+
+from pydantic import BaseModel
+
+from rivven.api.audited import change_event
+from rivven.api.gate import Gate, Request
+from rivven.api.rules import Open, Permission, Split
+from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent
+from rivven.audit.requests import CURRENT
+from rivven.clock import Clock
+from rivven.errors import RivvenError
+from rivven.http.admin.authentication import RequestAuthentication
+from rivven.http.admin.peer import Peer
+from rivven.http.admin.problems import Problem, from_error, unexpected
+from rivven.http.admin.routes import AdminRequest, Raw, Route, denied, filled
+from rivven.security.authn.authenticator import Authenticated
+from rivven.security.authz.authorizer import Subject
+from rivven.types import ANONYMOUS
+
+LISTENER = "admin"
+
+CLIENT_ID_LENGTH_MAX = 128
+"""Characters of a User-Agent that policies and the audit log see."""
+
+_log = logging.getLogger("rivven.http")
+
+
+class AdminDispatch:
+    """Belongs to the event loop and keeps nothing about callers."""
+
+    def __init__(self, authentication: RequestAuthentication, gate: Gate, clock: Clock) -> None:
+        self._authentication = authentication
+        self._gate = gate
+        self._clock = clock
+        self._numbers = count(1)
+        self._started_ms = clock.now_ms()
+
+    async def admit(
+        self,
+        route: Route,
+        peer: Peer,
+        parameters: Mapping[str, str],
+        authorization: Sequence[str],
+        user_agent: str,
+    ) -> AdminRequest:
+        """Identify and authorise the caller. Raises a 401 or 403 problem."""
+        identity, subject = Authenticated(ANONYMOUS), Subject(ANONYMOUS, peer.host, LISTENER)
+        if not isinstance(route.permission, Open):
+            identity, mechanism = await self._authentication.authenticate(authorization, peer)
+            subject = Subject(
+                principal=identity.principal,
+                host=peer.host,
+                listener=LISTENER,
+                groups=identity.groups,
+                mechanism=mechanism,
+                tls=peer.tls,
+                client_id=user_agent[:CLIENT_ID_LENGTH_MAX],
+                scope=identity.scope,
+            )
+        access = self._gate.access(route.permission, subject, route.path)
+        number = f"{self._started_ms:x}-{next(self._numbers)}"
+        call = AdminRequest(subject, identity, access, parameters, self._clock.now_ms(), number)
+        CURRENT.set(call)  # decisions of this request are audited under its number
+        for _ in self._gate.authorize(_RouteRequest(route, call)):
+            pass
+        return call
+
+    async def perform(self, route: Route, call: AdminRequest) -> BaseModel | Raw | None:
+        """Answer a request that was admitted. Raises only problems."""
+        answer: BaseModel | Raw | Problem | None = await self._gate.perform(_RouteRequest(route, call))
+        if isinstance(answer, Problem):
+            raise answer
+        return answer
+
+
+class _RouteRequest(Request):
+    """The gate's view of a request. A `Problem` is one of its possible answers."""
+
+    log = _log
+
+    def __init__(self, route: Route, call: AdminRequest) -> None:
+        self.rules = (route.permission,)
+        self.access = call.access
+        self._route = route
+        self._call = call
+
+    def __str__(self) -> str:
+        return f"{self._route.method} {self._route.path}"
+
+    def resources(self, rule: Permission | Split) -> list[tuple[str, Any]]:
+        assert isinstance(rule, Permission)
+        return [(filled(rule.name, self._call.path), None)]
+
+    def deny(self, rule: Permission | Split, _denied: list[Any], _allowed: list[Any]) -> None:
+        raise denied()
+
+    async def handle(self) -> Any:
+        try:
+            return await self._route.handler(self._call)
+        except Problem as problem:
+            return problem
+
+    async def failure(self, error: Exception | None) -> Problem:
+        return from_error(error) if isinstance(error, RivvenError) else unexpected()
+
+    async def unrecorded(self, error: RivvenError) -> Problem:
+        return Problem(503, f"the change was not made: {error}", error=error.code.name)
+
+    def discloses(self, answer: Any) -> bool:
+        return not isinstance(answer, Problem)
+
+    async def intents(self) -> list[AuditEvent]:
+        return self._events(INTENT)
+
+    async def results(self, answer: Any) -> list[AuditEvent]:
+        if isinstance(answer, Problem):
+            return self._events(FAILURE, f"{answer.status} {answer.detail}")
+        return self._events(SUCCESS)
+
+    def abandoned(self) -> list[AuditEvent]:
+        return self._events(UNKNOWN, "the broker stopped before the answer")
+
+    def _events(self, result: str, reason: str = "") -> list[AuditEvent]:
+        route, call = self._route, self._call
+        if route.audited is None:
+            return []
+        action = {"DELETE": "delete", "PUT": "alter", "PATCH": "alter"}.get(route.method, "create")
+        target = call.made or (route.named_target(call.path) if route.names is None else route.names(call))
+        facts = {} if route.facts is None else route.facts(call)
+        details = {"route": str(self), "client_id": call.subject.client_id, **facts}
+        return [
+            change_event(
+                call.subject, call.request_id, route.audited, action, target, result, reason, details
+            )
+        ]
