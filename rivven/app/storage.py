@@ -11,7 +11,6 @@ from uuid import UUID
 
 from rivven.api.encryption_rule import KeyNames
 from rivven.app.failures import ExitCode, StartFailed
-from rivven.app.observers import LogEventsToMetrics
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
 from rivven.config.models import Config
@@ -88,7 +87,7 @@ class Storage:
                 self._clock,
                 node_id=config.node.id,
                 limits=_limits(config),
-                events=LogEventsToMetrics(self._metrics),
+                events=self._metrics,
                 opener=WorkerBatchOpener(self._workers),
                 reserve=self.reserve,
             )

@@ -35,7 +35,7 @@ class Application:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request (ASGI 3)."""
         if scope["type"] != "http":
-            raise RuntimeError(f"no {scope['type']} here")  # uvicorn then refuses a WebSocket upgrade
+            raise RuntimeError(f"no {scope['type']} here")
         status, content_type, body = self._answer(scope["method"], scope["path"], _accept(scope["headers"]))
         headers = [
             (b"content-type", content_type.encode()),

@@ -1,22 +1,30 @@
-"""What the HTTP listeners share: a listening socket, and uvicorn as a guest in the broker's own loop.
+"""What the metrics listener and the Admin API's listener share: binding, accepting and stopping.
 
-uvicorn handles no signals here, says nothing of its own start and end, and is imported by whoever runs this
-on a thread. Nothing is decided about requests.
+This driver must not decide anything about requests.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
+import importlib
 import socket
-from collections.abc import Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from rivven.config.values import Address
+from rivven.config.values import Address, parse_address
+from rivven.server.transport import Transport
+from rivven.tasks import Tasks
 
 if TYPE_CHECKING:
-    import uvicorn
+    from rivven.http.connection import HttpConnection
+
+STOP_SECONDS_MAX = 2.0
+"""Requests get half of this to finish when the broker stops, and the rest to say that they were cancelled."""
+
+ACCEPT_RETRY_SECONDS = 0.5
+"""The pause after `accept` has failed, usually because the process has no descriptor left."""
 
 BACKLOG = 64
 """Connections the kernel holds while the listener's code is still being imported."""
@@ -39,12 +47,6 @@ def listening_socket(address: Address) -> socket.socket:
     return sock
 
 
-def bound_address(sock: socket.socket) -> Address:
-    """The real address of a bound socket."""
-    host, port = sock.getsockname()[:2]
-    return Address(host, port)
-
-
 async def first_connection(sock: socket.socket) -> None:
     """Return once somebody wants to connect to a listening socket; nobody is accepted here."""
     loop = asyncio.get_running_loop()
@@ -56,60 +58,78 @@ async def first_connection(sock: socket.socket) -> None:
         loop.remove_reader(sock.fileno())
 
 
-def guest_server(
-    application: Any, *, connections_max: int, keep_alive_s: int, **options: Any
-) -> uvicorn.Server:
-    """uvicorn with the application, loaded; call it on a thread. `options` are more settings of uvicorn's."""
-    import uvicorn
-    from uvicorn.protocols.http.h11_impl import H11Protocol
+class HttpListener(ABC):
+    """Serves an ASGI application on one address. Belongs to the event loop."""
 
-    # Its "started" and "finished" lines would pass for the broker's own, and its warnings are about what
-    # strangers send: a line for each would be a way to fill the disk.
-    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)
+    def __init__(self, bind: str) -> None:
+        self._bind = parse_address(bind)
+        self._socket: socket.socket | None = None
+        self._application: Any = None
+        self._accepting, self._serving, self._requests = Tasks(), Tasks(), Tasks()
+        self._connections: dict[HttpConnection, None] = {}
+        """The open connections, oldest first."""
 
-    class Server(uvicorn.Server):
-        """uvicorn without its hands on the process's signals."""
+    def bind(self) -> Address:
+        """Take the address and return the real one; answers come after `start`. Raises OSError."""
+        if self._socket is None:
+            self._socket = listening_socket(self._bind)
+        return Address(*self._socket.getsockname()[:2])
 
-        @contextlib.contextmanager
-        def capture_signals(self) -> Iterator[None]:
-            yield
+    async def stop(self) -> None:
+        """Stop accepting, give running requests a moment to finish, and close every connection."""
+        await self._accepting.cancel_all()
+        if self._socket is not None:
+            self._socket.close()
+        for connection in list(self._connections):
+            connection.stop(STOP_SECONDS_MAX)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_SECONDS_MAX / 2):
+                await self._requests.wait_all()
+        await self._requests.cancel_all()
+        await self._serving.wait_all()
 
-    opened: dict[Connection, None] = {}  # oldest first
+    @abstractmethod
+    def _admit(self, sock: socket.socket, host: str) -> Transport | None:
+        """The transport for a new connection, or None if it is refused."""
 
-    class Connection(H11Protocol):
-        """One of as many as there may be; beyond, the oldest that is not being answered makes room.
+    @abstractmethod
+    async def _serve(self, connection: HttpConnection) -> None:
+        """Serve a connection, which is closed afterwards. May raise OSError."""
 
-        uvicorn's own limit refuses requests, and holds connections that make none for as long as they like,
-        until the broker has no descriptor left; and whoever held them all would keep everybody else out.
-        """
+    def _forget(self, connection: HttpConnection) -> None:
+        del self._connections[connection]
 
-        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-            super().connection_made(transport)
-            opened[self] = None
-            if len(opened) > connections_max:
-                idle = (one for one in opened if one.cycle is None or one.cycle.response_complete)
-                gone = next(idle)  # the new one, if no other
-                del opened[gone]
-                gone.connections.discard(gone)
-                gone.transport.abort()
+    async def _load(self, build: Callable[[], Any]) -> None:
+        """Import h11 and build the application on a thread, so that Kafka clients do not wait for either."""
+        await asyncio.to_thread(importlib.import_module, "rivven.http.connection")
+        self._application = await asyncio.to_thread(build)
 
-        def connection_lost(self, exc: Exception | None) -> None:
-            opened.pop(self, None)
-            super().connection_lost(exc)
+    async def _accept(self) -> None:
+        from rivven.http.connection import HttpConnection
 
-    settings: dict[str, Any] = {
-        "log_config": None,
-        "access_log": False,
-        "lifespan": "off",
-        "ws": "none",
-        "http": Connection,
-        "interface": "asgi3",
-        "limit_concurrency": connections_max + 1,  # the number from which on it refuses
-        "timeout_keep_alive": keep_alive_s,
-        "timeout_graceful_shutdown": 1,
-        "server_header": False,
-        "proxy_headers": False,
-    }
-    config = uvicorn.Config(application, **(settings | options))
-    config.load()  # imports the protocol classes here, on the thread
-    return Server(config)
+        assert self._socket is not None
+        while True:
+            await first_connection(self._socket)
+            for _ in range(BACKLOG):
+                try:
+                    sock, address = self._socket.accept()
+                except (BlockingIOError, ConnectionAbortedError):
+                    break
+                except OSError:
+                    await asyncio.sleep(ACCEPT_RETRY_SECONDS)
+                    break
+                transport = None
+                with contextlib.suppress(OSError):
+                    sock.setblocking(False)
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    transport = self._admit(sock, address[0])
+                if transport is None:
+                    sock.close()
+                    continue
+                connection = HttpConnection(transport, address[0], self._forget)
+                self._connections[connection] = None
+                self._serving.spawn(self._serve_and_close(connection), "HTTP connection")
+
+    async def _serve_and_close(self, connection: HttpConnection) -> None:
+        with contextlib.closing(connection), contextlib.suppress(OSError):
+            await self._serve(connection)

@@ -1,32 +1,29 @@
-"""The metrics listener: uvicorn on the broker's own event loop, on a loopback address.
+"""The metrics listener: a driver on the broker's own event loop, on a loopback address.
 
-Everything it needs is imported on a thread when it starts, after the Kafka listeners are up, so that
-neither start-up nor the loop waits for it. Its signals are the broker's: uvicorn handles none.
+What it needs is imported on a thread after the Kafka listeners are up, so that the start does not wait.
 """
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from rivven.config.values import Address, parse_address
-from rivven.http.listening import bound_address, guest_server, listening_socket
-from rivven.tasks import Tasks
+from rivven.config.values import Address
+from rivven.http.listening import HttpListener
+from rivven.server.transport import PlainTransport, Transport
 from rivven.telemetry import Metrics, get_logger
 
 if TYPE_CHECKING:
-    import uvicorn
+    from rivven.http.connection import HttpConnection
 
 _log = get_logger("rivven.http")
 
 CONNECTIONS_MAX = 32  # scrapers and probes; more is a mistake or an attack
 KEEP_ALIVE_SECONDS = 15  # longer than a usual scrape interval would only hold sockets
-STOP_SECONDS_MAX = 2.0  # a scrape in flight may end, an open connection must not delay the shutdown
 
 
-class MetricsServer:
+class MetricsServer(HttpListener):
     """Serves /metrics, /healthz and /readyz between `start` and `stop`; belongs to the event loop."""
 
     def __init__(
@@ -36,53 +33,33 @@ class MetricsServer:
         health: Callable[[], dict[str, object]],
         ready: Callable[[], bool],
     ) -> None:
-        self._bind = parse_address(bind)
+        super().__init__(bind)
         self._metrics = metrics
         self._health = health
         self._ready = ready
-        self._tasks = Tasks()
-        self._server: uvicorn.Server | None = None
-        self._socket: socket.socket | None = None
-        self._serving: asyncio.Task[None] | None = None
-
-    def bind(self) -> Address:
-        """Take the address and return the real one; answers come after `start`. Raises OSError."""
-        if self._socket is None:
-            self._socket = listening_socket(self._bind)
-        return bound_address(self._socket)
 
     async def start(self) -> Address:
         """Serve and return the real address; raises OSError when it cannot be had."""
         address = self.bind()
-        sock = self._socket
-        assert sock is not None
-        try:
-            self._server = await asyncio.to_thread(
-                _import_and_build, self._metrics, self._health, self._ready
-            )
-        except BaseException:
-            sock.close()
-            raise
-        self._serving = self._tasks.spawn(self._server.serve(sockets=[sock]), "metrics listener")
+        await self._load(self._build)
+        self._accepting.spawn(self._accept(), "metrics listener")
         _log.info("metrics listener ready", address=str(address))
         return address
 
-    async def stop(self) -> None:
-        """Stop accepting, let what is in flight end for STOP_SECONDS_MAX, close."""
-        if self._server is not None:
-            self._server.should_exit = True
-        if self._serving is not None:
-            await asyncio.wait({self._serving}, timeout=STOP_SECONDS_MAX)
-        await self._tasks.cancel_all()
-        if self._socket is not None:
-            self._socket.close()
+    def _build(self) -> object:
+        from rivven.http.application import Application
+        from rivven.http.exposition import Exposition
 
+        return Application(Exposition(self._metrics).answer, self._health, self._ready)
 
-def _import_and_build(
-    metrics: Metrics, health: Callable[[], dict[str, object]], ready: Callable[[], bool]
-) -> uvicorn.Server:
-    from rivven.http.application import Application
-    from rivven.http.exposition import Exposition
+    def _admit(self, sock: socket.socket, host: str) -> Transport | None:
+        """The oldest idle connection makes room, so that holding connections keeps nobody out."""
+        if len(self._connections) >= CONNECTIONS_MAX:
+            oldest = next((held for held in self._connections if not held.answering), None)
+            if oldest is None:
+                return None
+            oldest.close()
+        return PlainTransport(sock)
 
-    application = Application(Exposition(metrics).answer, health, ready)
-    return guest_server(application, connections_max=CONNECTIONS_MAX, keep_alive_s=KEEP_ALIVE_SECONDS)
+    async def _serve(self, connection: HttpConnection) -> None:
+        await connection.serve(self._application, self._requests, KEEP_ALIVE_SECONDS)

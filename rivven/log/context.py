@@ -44,12 +44,8 @@ class LogEvents(Protocol):
         """A commit round ended; `seconds` were spent on the commit thread."""
         ...
 
-    def recovery_cut(self, cut_bytes: int) -> None:
+    def recovery_cut(self, size: int) -> None:
         """Recovery cut this many bytes off a log."""
-        ...
-
-    def directory_failed(self, reason: str) -> None:
-        """The directory went offline."""
         ...
 
 
@@ -59,10 +55,7 @@ class NoEvents:
     def commit_round(self, files: int, seconds: float) -> None:
         pass
 
-    def recovery_cut(self, cut_bytes: int) -> None:
-        pass
-
-    def directory_failed(self, reason: str) -> None:
+    def recovery_cut(self, size: int) -> None:
         pass
 
 

@@ -328,7 +328,7 @@ class LogDirectory:
         self.failure = str(error)
         self._context.durable_ends.close()
         _log.critical("log directory %s is offline: %s", self.path, error)
-        self._context.events.directory_failed(self.failure)
+        _log.error("the data directory is offline until restart: %s", self.failure)
         for log in list(self._logs.values()):
             log.take_offline(self.failure)
 

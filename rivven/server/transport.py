@@ -261,12 +261,15 @@ class TlsTransport:
         """See `_discard_input`."""
         _discard_input(self.socket)
 
-    def close(self) -> None:
-        """Say goodbye if the socket takes it now (close_notify), then close."""
+    def notify_close(self) -> None:
+        """Send close_notify if the socket takes it now."""
         if not self._unsent:  # else the client would take the goodbye for a part of what did not reach it
             with contextlib.suppress(OSError, ValueError):
                 self._tls.unwrap()
             self._push_what_goes()
+
+    def close(self) -> None:
+        self.notify_close()
         self.socket.close()
 
 

@@ -24,9 +24,9 @@ from rivven.api.rules import Open
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import ERRORS, PATH, OpenApiDocument
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Message, read_body, require_json
-from rivven.http.admin.peer import peer_in
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, from_validation, unexpected
 from rivven.http.admin.routes import UNSAFE, AdminRequest, Media, Raw, Route
+from rivven.http.peer import peer_in
 from rivven.text import json_shown
 
 Handle = Callable[[Request], Coroutine[Any, Any, Response]]

@@ -17,8 +17,8 @@ from rivven.audit.events import AUTHENTICATION, FAILURE, SUCCESS, AuditEvent, pr
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
-from rivven.http.admin.peer import Peer
 from rivven.http.admin.problems import Problem
+from rivven.http.peer import Peer
 from rivven.security.admission import Admission
 from rivven.security.authn.authenticator import (
     CERTIFICATE_MECHANISM,

@@ -20,9 +20,9 @@ from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
 from rivven.errors import RivvenError
 from rivven.http.admin.authentication import RequestAuthentication
-from rivven.http.admin.peer import Peer
 from rivven.http.admin.problems import Problem, from_error, unexpected
 from rivven.http.admin.routes import AdminRequest, Raw, Route, denied, filled
+from rivven.http.peer import Peer
 from rivven.security.authn.authenticator import Authenticated
 from rivven.security.authz.authorizer import Subject
 from rivven.types import ANONYMOUS

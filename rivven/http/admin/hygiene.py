@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, MutableMapping, Seq
 from typing import Any
 
 from rivven.http.admin.problems import MEDIA_TYPE, Problem
+from rivven.http.connection import HEAD_BYTES_MAX
 
 BODY_BYTES_MAX = 1 << 20
 """The largest body: a hundred times a large policy."""
@@ -21,9 +22,6 @@ DROP_BYTES_MAX, DROP_SECONDS_MAX = 4 << 20, 2.0
 
 BODY_SECONDS_MAX = 20.0
 """For a whole body to arrive."""
-
-HEAD_BYTES_MAX = 32_768
-"""Request line and headers; a bearer token alone may have 16 KiB."""
 
 HEADERS_MAX = 64
 """Browsers send some twenty."""

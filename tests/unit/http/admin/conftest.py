@@ -10,7 +10,7 @@ import pytest
 
 from tests.shipped.pki import Pki, make_pki
 
-ABOUT_TRANSPORTS = ("test_server.py", "test_tls_meter.py")
+ABOUT_TRANSPORTS = ("test_server.py", "test_tls_without_data.py")
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:

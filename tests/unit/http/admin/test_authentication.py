@@ -11,8 +11,8 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
-from rivven.http.admin.peer import Peer
 from rivven.http.admin.problems import Problem
+from rivven.http.peer import Peer
 from rivven.security.authn.authenticator import Authenticated, Deferred, Rejected, Step
 from rivven.security.authn.verification import NO_ROOM_TEXT
 from rivven.types import ANONYMOUS

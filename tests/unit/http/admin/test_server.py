@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from rivven.api.rules import Self_
-from rivven.http.admin import connection, server
+from rivven.http import connection
+from rivven.http.admin import server
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.http.admin.server import AdminServer
 from tests.shipped.client_certificates import ClientAuthority
@@ -152,6 +153,35 @@ async def test_an_answer_that_does_not_come(served: Served, monkeypatch: pytest.
     writer.write(HELLO.replace(b"/me", b"/slow"))
     assert not await ends(reader)
     writer.close()
+
+
+async def test_an_idle_connection_is_closed(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "KEEP_ALIVE_SECONDS", 0.1)
+    assert [answer.status for answer in await served.raw(HELLO)] == [200]
+
+
+async def test_a_client_that_waits_before_its_body_is_told_to_continue(pki: Pki) -> None:
+    row = Route(
+        "POST", "/v1/me", Self_("about the caller"), me, "Me", Media("text/plain"), audited="user_change"
+    )
+    more = b"Content-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
+    async with serving([row], pki) as served:
+        reader, writer = await served.connect()
+        writer.write(HELLO.replace(b"GET", b"POST")[:-2] + more)
+        assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
+        writer.write(b"{}")
+        assert (await reader.readuntil(b"BASIC")).startswith(b"HTTP/1.1 200")
+        writer.close()
+
+
+async def test_an_answer_larger_than_the_socket_buffers_arrives_whole(pki: Pki) -> None:
+    body = bytes(range(256)) * 40_000
+
+    async def large(_call: AdminRequest) -> Raw:
+        return Raw(body)
+
+    async with serving([replace(ROWS[0], handler=large)], pki) as served:
+        assert (await served.ask("/v1/me", headers={"Authorization": ALICE})).body == body
 
 
 async def test_strangers_make_room(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,232 @@
+"""One HTTP/1.1 connection: a driver between the broker's transport, h11 and an ASGI application.
+
+It must not parse HTTP itself or know a route. It reads only when it needs more bytes, answers one request at
+a time, and has a deadline for every wait. A handler runs to its end even if its connection closes, so that a
+change is not left half done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Callable, MutableMapping
+from email.utils import formatdate
+from http import HTTPStatus
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+import h11
+
+from rivven.http.peer import SCOPE_KEY, Peer
+from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
+from rivven.tasks import Tasks
+
+HEAD_BYTES_MAX = 32_768
+"""For the request line and the headers. A bearer token alone may have 16 KiB."""
+
+HEAD_SECONDS_MAX = 10.0
+"""From the first byte of a request, or from the handshake, to the end of its headers."""
+
+REQUEST_SECONDS_MAX = 120.0
+"""From the headers to the last byte of the answer. It covers a slow body, the back-off of a failed login and
+a long answer to a slow reader."""
+
+LINGER_SECONDS_MAX = 0.5
+"""For the rest of a body that was answered early. A client that is still sending could miss the answer if
+the connection closed at once."""
+
+TLS_SHUTDOWN_SECONDS_MAX = 2.0
+"""For the client to answer close_notify. Clients on uvloop drop what they have not decrypted yet when the TCP
+connection ends."""
+
+READ_BYTES = 64 * 1024
+
+T = TypeVar("T")
+
+
+class HttpConnection:
+    """Belongs to the event loop. `closed(self)` is called exactly once."""
+
+    def __init__(self, transport: Transport, host: str, closed: Callable[[HttpConnection], None]) -> None:
+        self.peer = Peer(host, transport.tls)
+        self.answering = False
+        self._transport = transport
+        self._closed = closed
+        self._open = True
+        self._stopping = False
+        self._head_only = False
+        self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
+        self._loop = asyncio.get_running_loop()
+        self._descriptor = transport.socket.fileno()
+        self._readable, self._writable, self._answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._deadline: asyncio.TimerHandle | None = None
+
+    async def handshake(self, seconds: float) -> tuple[bytes, ...]:
+        """Finish the TLS handshake, if there is one, and return the client's certificates. Raises OSError."""
+        self._limit(seconds)
+        await self._when_ready(self._transport.handshake)
+        return self._transport.peer_chain()
+
+    async def serve(self, application: Any, requests: Tasks, keep_alive_s: float) -> None:
+        """Answer requests until the connection must be closed. Raises OSError."""
+        http = self._http
+        while True:
+            self._limit(HEAD_SECONDS_MAX)
+            request = await self._next_event()
+            if not isinstance(request, h11.Request):
+                break
+            self._limit(REQUEST_SECONDS_MAX)
+            self.answering, self._head_only = True, request.method == b"HEAD"
+            self._answered.clear()
+            # In a task of its own, a request does not inherit the audit context of the one before it.
+            answer = application(self._scope(request), self._receive, self._send)
+            await asyncio.wait([requests.spawn(answer, "HTTP request")])
+            await self._refuse(500, b"Internal Server Error")
+            self.answering = self._head_only = False
+            self._limit(LINGER_SECONDS_MAX)
+            while http.their_state is h11.SEND_BODY:
+                await self._next_event()
+            if self._stopping or http.our_state is not h11.DONE or http.their_state is not h11.DONE:
+                break
+            http.start_next_cycle()
+            if not http.trailing_data[0]:
+                self._limit(keep_alive_s)
+                await self._when_ready(self._read)
+        self._check_open()
+        if isinstance(self._transport, TlsTransport) and not self._stopping:
+            self._transport.notify_close()
+            self._limit(TLS_SHUTDOWN_SECONDS_MAX)
+            await self._when_ready(lambda: self._transport.receive_into(memoryview(bytearray(1))))
+        self._transport.discard_input()
+
+    def stop(self, seconds: float) -> None:
+        """Close after the current answer, or after `seconds` at the latest."""
+        self._stopping = True
+        if self.answering:
+            self._limit(seconds)
+        else:
+            self.close()
+
+    def close(self) -> None:
+        """Close at once, and wake whatever waits for the socket."""
+        if not self._open:
+            return
+        self._open = False
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._loop.remove_reader(self._descriptor)
+        self._loop.remove_writer(self._descriptor)
+        self._transport.close()
+        for event in (self._readable, self._writable, self._answered):
+            event.set()
+        self._closed(self)
+
+    def _scope(self, request: h11.Request) -> dict[str, Any]:
+        path, _, query = request.target.partition(b"?")
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.3"},
+            "http_version": request.http_version.decode(),
+            "scheme": "https" if self.peer.tls else "http",
+            "method": request.method.decode(),
+            "path": unquote(path),
+            "raw_path": path,
+            "query_string": query,
+            "headers": list(request.headers),
+            SCOPE_KEY: self.peer,
+        }
+
+    async def _receive(self) -> dict[str, Any]:
+        if self._http.their_state is not h11.SEND_BODY:
+            await self._answered.wait()
+            return {"type": "http.disconnect"}
+        if self._http.they_are_waiting_for_100_continue:
+            await self._write(h11.InformationalResponse(status_code=100, headers=[], reason="Continue"))
+        with contextlib.suppress(OSError):
+            event = await self._next_event()
+            if isinstance(event, h11.Data):
+                return {"type": "http.request", "body": bytes(event.data), "more_body": True}
+            if isinstance(event, h11.EndOfMessage):
+                return {"type": "http.request", "body": b"", "more_body": False}
+        self.close()
+        return {"type": "http.disconnect"}
+
+    async def _send(self, message: MutableMapping[str, Any]) -> None:
+        if message["type"] == "http.response.start":
+            status = HTTPStatus(message["status"])
+            headers = [(b"date", formatdate(usegmt=True).encode()), *message.get("headers", ())]
+            await self._write(h11.Response(status_code=status, headers=headers, reason=status.phrase))
+            return
+        if message.get("body") and not self._head_only:
+            await self._write(h11.Data(message["body"]))
+        if not message.get("more_body"):
+            await self._write(h11.EndOfMessage())
+            self._answered.set()
+
+    async def _refuse(self, status: int, text: bytes) -> None:
+        """Answer with an error, unless an answer has already begun."""
+        if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            headers = [
+                (b"content-type", b"text/plain; charset=utf-8"),
+                (b"content-length", b"%d" % len(text)),
+                (b"connection", b"close"),
+            ]
+            await self._send({"type": "http.response.start", "status": status, "headers": headers})
+            await self._send({"type": "http.response.body", "body": text})
+
+    async def _next_event(self) -> object:
+        """The next part of a request, or None after bytes that are not HTTP."""
+        while True:
+            await asyncio.sleep(0)  # A client that always has more to send must not hold the loop.
+            self._check_open()
+            try:
+                event = self._http.next_event()
+            except h11.RemoteProtocolError:
+                await self._refuse(400, b"Invalid HTTP request received.")
+                return None
+            if event is not h11.NEED_DATA:
+                return event
+            await self._when_ready(self._read)
+
+    def _read(self) -> None:
+        buffer = memoryview(bytearray(READ_BYTES))
+        self._http.receive_data(bytes(buffer[: self._transport.receive_into(buffer)]))
+
+    async def _write(self, event: h11.Event) -> None:
+        """Send a part of an answer. It is dropped if the client has gone."""
+        try:
+            self._check_open()
+            unsent = deque(as_views([self._http.send(event) or b""]))
+            while unsent:
+                await self._when_ready(lambda: self._transport.send(unsent))
+        except OSError:
+            self.close()
+
+    async def _when_ready(self, attempt: Callable[[], T]) -> T:
+        """Repeat an operation of the transport until it does not block."""
+        loop = self._loop
+        while True:
+            self._check_open()
+            try:
+                return attempt()
+            except WouldBlock as blocked:
+                writing = blocked.needs_write
+            ready = self._writable if writing else self._readable
+            ready.clear()
+            (loop.add_writer if writing else loop.add_reader)(self._descriptor, ready.set)
+            try:
+                await ready.wait()
+            finally:
+                if self._open:  # Otherwise the descriptor may already belong to another connection.
+                    (loop.remove_writer if writing else loop.remove_reader)(self._descriptor)
+
+    def _check_open(self) -> None:
+        if not self._open:
+            raise ConnectionAbortedError("the broker closed the connection")
+
+    def _limit(self, seconds: float) -> None:
+        self._check_open()
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._deadline = self._loop.call_later(seconds, self.close)
