@@ -166,7 +166,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Keys of encrypted storage": (
         L("keys of a topic that segments still use", "security.keys.key_store:KEYS_MAX", "422"),
-        L("keys of a keyring file", "security.keys.keyring:KEKS_MAX", "422"),
+        L("keys of a keyring file", "rivven_keys.keyring:KEKS_MAX", "422"),
         L("name of a key", "http.admin.keys:KEY_NAME_MAX", "422", "characters"),
     ),
     "Logins": (
@@ -186,7 +186,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("configuration file", "config.load:CONFIG_BYTES_MAX", START, "bytes"),
         L("levels of a configuration file", "config.strict_yaml:NESTING_MAX", START),
         L("`RIVVEN_` variables", "config.environment:OVERRIDES_MAX", START),
-        L("file of a secret", "config.secrets:SECRET_BYTES_MAX", START, "bytes"),
+        L("file of a secret", "rivven_keys.secret_reference:SECRET_BYTES_MAX", START, "bytes"),
         L("listeners", "config.models:LISTENERS_MAX", START, "", "listeners"),
         L("mechanisms of a listener", "config.listeners:MECHANISMS_MAX", START, "", "listeners[].sasl"),
         L("networks of a listener", "config.quotas:NETWORKS_MAX", START, "", "listeners[].allowed_cidrs"),
@@ -292,7 +292,9 @@ def value_of(limit: Limit) -> int:
     """The limit as the code has it."""
     module, colon, name = limit.source.partition(":")
     if colon:
-        found = getattr(import_module(f"rivven.{module}"), name)
+        found = getattr(
+            import_module(module if module.startswith("rivven_keys.") else f"rivven.{module}"), name
+        )
     else:
         found = {**BROKER_SETTINGS, **TOPIC_SETTINGS}[limit.source].default
     assert isinstance(found, int), limit.source
