@@ -1,16 +1,24 @@
-"""Splits PEM files into certificates and reads their dates. Trust is judged by the TLS library."""
+"""Splits PEM files into certificates, and reads their dates and their kind of key.
+
+`cryptography` refuses certificates that are not strict DER, although OpenSSL and clients accept them. A
+listener must still rotate those and warn of their expiry, so these few fields are read here:
+
+    Certificate ::= SEQUENCE { tbsCertificate SEQUENCE {
+        [0] version OPTIONAL, serialNumber, signature, issuer, validity SEQUENCE { notBefore, notAfter }, ...
+
+(RFC 5280, 4.1). It must not judge trust: that is the TLS library's.
+"""
 
 from __future__ import annotations
 
-import warnings
 from base64 import b64decode
-from collections.abc import Iterator
-from contextlib import contextmanager
-from datetime import datetime
+from datetime import UTC, datetime
 
-from cryptography import x509
-from cryptography.utils import CryptographyDeprecationWarning
-
+_SEQUENCE = 0x30
+_OBJECT_IDENTIFIER = 0x06
+_EXPLICIT_0 = 0xA0
+_UTC_TIME = 0x17
+_GENERALIZED_TIME = 0x18
 _BEGIN = "-----BEGIN CERTIFICATE-----"
 _END = "-----END CERTIFICATE-----"
 
@@ -44,22 +52,65 @@ def certificates_in(pem: str, most: int = CHAIN_MAX) -> list[bytes]:
 
 def validity(der: bytes) -> tuple[datetime, datetime]:
     """(not before, not after), in UTC. Raises MalformedCertificate."""
-    with _parsed(der) as certificate:
-        return certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    tbs = _content(_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
+    position = 0
+    if tbs[:1] == bytes([_EXPLICIT_0]):
+        position = _skip(tbs, position)
+    for _ in ("serialNumber", "signature", "issuer"):
+        position = _skip(tbs, position)
+    period = _content(tbs, position, _SEQUENCE)
+    return _time(period, 0), _time(period, _skip(period, 0))
 
 
-def key_algorithm(der: bytes) -> str:
-    """The object identifier of the certificate's kind of key. Raises MalformedCertificate."""
-    with _parsed(der) as certificate:
-        return certificate.public_key_algorithm_oid.dotted_string
+def key_algorithm(der: bytes) -> bytes:
+    """The object identifier (DER) of the certificate's kind of key; equal for certificates that a TLS context
+    cannot hold at the same time. Raises MalformedCertificate."""
+    tbs = _content(_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
+    position = _skip(tbs, 0) if tbs[:1] == bytes([_EXPLICIT_0]) else 0
+    for _ in ("serialNumber", "signature", "issuer", "validity", "subject"):
+        position = _skip(tbs, position)
+    algorithm = _content(_content(tbs, position, _SEQUENCE), 0, _SEQUENCE)
+    return _content(algorithm, 0, _OBJECT_IDENTIFIER)
 
 
-@contextmanager
-def _parsed(der: bytes) -> Iterator[x509.Certificate]:
-    """The library may find damage only when a field is read, so errors in the block are translated too."""
+def _field(data: bytes, position: int) -> tuple[int, int, int]:
+    """(tag, start, end) of the field at `position`."""
     try:
-        # Some public authorities have the serial number 0, which the library warns about.
-        with warnings.catch_warnings(action="ignore", category=CryptographyDeprecationWarning):
-            yield x509.load_der_x509_certificate(der)
-    except (ValueError, x509.InvalidVersion) as error:
-        raise MalformedCertificate(f"a certificate is unreadable: {' '.join(str(error).split())}") from None
+        tag, length = data[position], data[position + 1]
+    except IndexError:
+        raise MalformedCertificate("a field is cut off") from None
+    start = position + 2
+    if length & 0x80:
+        size = length & 0x7F
+        if not 1 <= size <= 4:
+            raise MalformedCertificate("a field has no definite length")
+        length = int.from_bytes(data[start : start + size], "big")
+        start += size
+    if start + length > len(data):
+        raise MalformedCertificate("a field is cut off")
+    return tag, start, start + length
+
+
+def _content(data: bytes, position: int, tag: int) -> bytes:
+    found, start, end = _field(data, position)
+    if found != tag:
+        raise MalformedCertificate(f"tag {found:#x} where {tag:#x} belongs")
+    return data[start:end]
+
+
+def _skip(data: bytes, position: int) -> int:
+    return _field(data, position)[2]
+
+
+def _time(data: bytes, position: int) -> datetime:
+    tag, start, end = _field(data, position)
+    try:
+        text = data[start:end].decode("ascii")
+        if tag == _UTC_TIME:  # RFC 5280 4.1.2.5.1: years 50-99 are 19xx
+            century = "19" if int(text[:2]) >= 50 else "20"
+            text = century + text
+        elif tag != _GENERALIZED_TIME:
+            raise MalformedCertificate(f"tag {tag:#x} where a time belongs")
+        return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)
+    except (UnicodeDecodeError, ValueError) as error:
+        raise MalformedCertificate("a time that is no time") from error

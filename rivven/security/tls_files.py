@@ -105,14 +105,9 @@ def check_kinds(pairs: tuple[KeyPair, ...]) -> None:
 
     Raises TlsConfigError.
     """
-    if len(pairs) < 2:
-        return  # a certificate that only OpenSSL can read is still served
-    seen: dict[str, str] = {}
+    seen: dict[bytes, str] = {}
     for pair in pairs:
-        try:
-            kind = key_algorithm(pair.chain[0])
-        except MalformedCertificate as error:
-            raise TlsConfigError(f"{pair.where}.cert_path: {pair.cert_path}: {error}") from None
+        kind = key_algorithm(pair.chain[0])
         if kind in seen:
             raise TlsConfigError(
                 f"{pair.where}.cert_path: {pair.cert_path}: is for the same kind of key as {seen[kind]}"
@@ -145,6 +140,7 @@ def _read_certificates(path: Path, key: str, most: int) -> tuple[bytes, tuple[by
         raise TlsConfigError(f"{key}: {path}: holds more than {most} certificates")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=b"".join(found))
+        key_algorithm(found[0])
     except (ssl.SSLError, ValueError):
         raise TlsConfigError(f"{key}: {path}: holds a damaged certificate") from None
     return pem_of(found), found

@@ -1,4 +1,4 @@
-"""PEM files and validity periods. Damaged bytes raise only MalformedCertificate."""
+"""Validity periods read without a crypto library, compared with one; hostile bytes raise one error only."""
 
 from __future__ import annotations
 
@@ -80,6 +80,7 @@ def test_broken_pem(text: str) -> None:
 
 
 def test_every_prefix_is_malformed() -> None:
+    # Only what stands before the validity is read, so later damage is the TLS library's to find.
     for length in range(len(DER)):
         with pytest.raises(MalformedCertificate):
             validity(DER[:length])

@@ -268,10 +268,7 @@ def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
         (b"", "holds no PEM certificate"),
         (b"-----BEGIN CERTIFICATE-----\nAAAA", "no END line"),
         (b"-----BEGIN CERTIFICATE-----\nA*A=\n-----END CERTIFICATE-----\n", "base64"),
-        (
-            b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-            "a certificate is unreadable: .*UnexpectedTag",
-        ),
+        (b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "tag 0x0"),
         (b" " * (PEM_BYTES_MAX + 1), "larger than"),
     ],
 )

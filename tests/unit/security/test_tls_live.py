@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rivven.config.tls import TlsConfig
-from rivven.security.certificate import MalformedCertificate, validity
+from rivven.security.tls_chains import chain_problem
 from rivven.security.tls_files import TlsConfigError
 from rivven.security.tls_live import Reload, TlsSection, chains_of
 from rivven.security.tls_trust import Distrusted
@@ -292,11 +292,11 @@ def test_an_unusable_list_refuses_the_start(tmp_path: Path) -> None:
         world.section.load(now_ms())
 
 
-def test_a_start_serves_a_certificate_that_only_openssl_can_read(world: World) -> None:
+def test_a_certificate_that_is_not_strict_der_is_served_and_may_replace_another(world: World) -> None:
     # DER forbids writing out the default `critical FALSE`, but some tools do it.
     der = world.leaf.ders[0].replace(bytes.fromhex("0101ff04"), bytes.fromhex("01010004"), 1)
-    with pytest.raises(MalformedCertificate):
-        validity(der)
+    assert der != world.leaf.ders[0]
+    assert chain_problem([der], now_ms()) is None
     (world.directory / "leaf.crt").write_text(ssl.DER_cert_to_PEM_cert(der))
     section = TlsSection(world.section.settings, "server.tls")
     section.load(now_ms())
