@@ -12,7 +12,7 @@ from rivven.security.authz.authorizer import Subject
 
 @dataclass(slots=True)
 class RequestContext:
-    """One request: its header, who asks, and the door to the authorizers for rules of mode `filter`."""
+    """One request: its header, who asks, and the `access` that handlers with a `Filter` rule ask."""
 
     api_key: int
     api_version: int
