@@ -38,9 +38,12 @@ _JAVA_ONLY = frozenset({"sasl.jaas.config", "ssl.truststore.location", "ssl.trus
 _CONNECTING = re.compile(r"bootstrap\.servers|security\.protocol|client\.id|(sasl|ssl|admin)\..*")
 """What of a Java application's file is about the connection; the rest is the application's own business."""
 _MECHANISMS = ("sasl.mechanism", "sasl.mechanisms")
+_NEVER_QUOTED = ("bootstrap.servers", "security.protocol", "ssl.truststore.type", *_MECHANISMS)
 _SEPARATOR = re.compile(r"\s*[=:]\s*")
 _ESCAPED = re.compile(r"\\(.)")
-_JAAS_OPTION = re.compile(r'\b(username|password)\s*=\s*"((?:[^"\\]|\\.)*)"')
+_JAAS_OPTION = re.compile(
+    r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;"']+))"""
+)
 
 
 class ProfileError(ValueError):
@@ -154,6 +157,8 @@ def _read_pairs(path: Path) -> dict[str, str]:
         name, *value = _SEPARATOR.split(line, maxsplit=1)
         if not value or not name:
             raise ProfileError(f"{path}: line {number} is not of the form name=value")
+        if name in _NEVER_QUOTED and value[0].startswith(('"', "'")):
+            raise ProfileError(f"{path}: line {number}: quotes would be part of the value: remove them")
         settings[name] = value[0]
     if "\\:" in settings.get(
         "bootstrap.servers", ""
@@ -221,8 +226,8 @@ def _from_java(path: Path, settings: dict[str, str]) -> dict[str, str]:
         if settings.get("ssl.truststore.type", "JKS").upper() != "PEM":
             raise ProfileError(f"{path}: ssl.truststore.type must be PEM; librdkafka reads no Java keystores")
         translated["ssl.ca.location"] = settings["ssl.truststore.location"]
-    for option, value in _JAAS_OPTION.findall(settings.get("sasl.jaas.config", "")):
-        translated[f"sasl.{option}"] = _ESCAPED.sub(r"\1", value)
+    for option, *spellings in _JAAS_OPTION.findall(settings.get("sasl.jaas.config", "")):
+        translated[f"sasl.{option}"] = _ESCAPED.sub(r"\1", "".join(spellings))
     return translated
 
 

@@ -189,3 +189,17 @@ def test_a_token_in_a_named_profile_is_a_reference(tmp_path: Path) -> None:
     with pytest.raises(ProfileError, match="must be a reference") as caught:
         find_profile(profile="a", env=env)
     assert CANARY not in str(caught.value)
+
+
+@pytest.mark.parametrize("quote", ['"', "'", ""])
+def test_a_jaas_line_may_quote_as_java_allows(tmp_path: Path, quote: str) -> None:
+    path = tmp_path / "client.properties"
+    path.write_text("sasl.jaas.config=Module required username='ann' password='pw';".replace("'", quote))
+    assert read_properties(path).settings == {"sasl.username": "ann", "sasl.password": "pw"}
+
+
+def test_quotes_around_a_property_are_named_as_the_cause(tmp_path: Path) -> None:
+    path = tmp_path / "client.properties"
+    path.write_text('bootstrap.servers="localhost:9092"')
+    with pytest.raises(ProfileError, match="line 1: quotes"):
+        read_properties(path)
