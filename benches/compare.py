@@ -8,27 +8,31 @@ from __future__ import annotations
 
 import argparse
 import shlex
-import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from benches import measures
 from benches.brokers import RELAXED, Rivven
 from benches.report import Report, commit_of
-from benches.wire import error_codes, produce_request, request_of
+from benches.wire import error_codes, fetch_request, produce_request, request_of
 from rivven.records.batch import Record, build_batch
 from tests.shipped.connection import Account
 from tools.native import COMPILED, SOURCE, compile_native
 
 ROOT = Path(__file__).parent.parent
 PAIRS = 10
-RECORD_BYTES, BATCH_RECORDS, BATCHES = 1024, 64, 8000
-SINGLE_REQUESTS = 3000
+ROUNDS = 4
+"""The brokers of a pair take turns so often. The best round counts, since a disturbance only adds time."""
+RECORD_BYTES, BATCH_RECORDS, BATCHES = 1024, 64, 512
+FETCH_BATCHES = 8
+SINGLE_REQUESTS = 500
 GIGABYTES = RECORD_BYTES * BATCH_RECORDS * BATCHES / 1e9
 
 
@@ -55,10 +59,11 @@ def compare(report: Report, group: str, base: Candidate, new: Candidate, pairs: 
     runs: dict[Candidate, list[dict[str, float]]] = {base: [], new: []}
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
         for number in range(pairs + 1):
-            for candidate in (base, new) if number % 2 else (new, base):
-                measured = _run(candidate, Path(directory))
-                if number:  # the first pair compiles the bytecode
-                    runs[candidate].append(measured)
+            order = (base, new) if number % 2 else (new, base)
+            measured = _pair(order, Path(directory), ROUNDS if number else 1)
+            if number:  # the first pair compiles the bytecode
+                for candidate, seconds in zip(order, measured, strict=True):
+                    runs[candidate].append(seconds)
     for case in runs[base][0]:
         for candidate, results in runs.items():
             milliseconds = 1000 * statistics.median(result[case] for result in results)
@@ -70,36 +75,49 @@ def compare(report: Report, group: str, base: Candidate, new: Candidate, pairs: 
         )
 
 
-def _run(candidate: Candidate, directory: Path) -> dict[str, float]:
-    """Processor seconds of a new broker for each step of a fixed amount of work."""
-    broker = Rivven(directory / "broker", protocols=("ssl", "plaintext"), extra={"admin": {"enabled": False}})
-    broker.shipped.program = directory / "program"
-    candidate.write_program(broker.shipped.program)
-    # With a password set, our `server init` is not run: older code may not read what it writes.
-    broker.shipped.admin = Account("admin", "unused")
+def _pair(candidates: Sequence[Candidate], directory: Path, rounds: int) -> list[dict[str, float]]:
+    """Start a new broker of each candidate; the processor seconds of each for every case."""
+    brokers, results = [], []
+    with ExitStack() as stack:
+        for candidate in candidates:
+            home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
+            broker = Rivven(home, protocols=("ssl", "plaintext"), extra={"admin": {"enabled": False}})
+            broker.shipped.program = directory / "program"
+            candidate.write_program(broker.shipped.program)
+            # With a password set, our `server init` is not run: older code may not read what it writes.
+            broker.shipped.admin = Account("admin", "unused")
+            stack.enter_context(broker.shipped)
+            brokers.append(broker)
+            results.append({"start": measures.processor_seconds(broker.pid)})
+        for number in range(rounds):
+            for broker, best in zip(brokers, results, strict=True):
+                for case, seconds in _round(broker, f"round-{number}"):
+                    best[case] = min(seconds, best.get(case, seconds))
+    return results
+
+
+def _round(broker: Rivven, topic: str) -> Iterator[tuple[str, float]]:
     now_ms = time.time_ns() // 1_000_000
-    batch = build_batch(
-        [Record(number, now_ms, None, bytes(RECORD_BYTES)) for number in range(BATCH_RECORDS)]
-    )
-    with broker.shipped:
-        found = {"start": measures.processor_seconds(broker.pid)}
-        for topic in ("single", "bulk"):
-            broker.make_topic(topic, 1, RELAXED)
-        single = _produce(broker, "single", produce_request("single", 1, bytes(100)), SINGLE_REQUESTS)
-        found["1,000 requests of one record"] = single * 1000 / SINGLE_REQUESTS
-        measures.warm_memory(1 << 30)
-        found["1 GB produced"] = (
-            _produce(broker, "bulk", request_of("bulk", 1, bytes(batch)), BATCHES) / GIGABYTES
-        )
-        for protocol in ("plaintext", "ssl"):
-            before = measures.processor_seconds(broker.pid)
-            measures.fetch_megabytes(
-                broker.connection(protocol), "bulk", 1, RECORD_BYTES, BATCHES * BATCH_RECORDS
-            )
-            found[f"1 GB fetched, {protocol}"] = (measures.processor_seconds(broker.pid) - before) / GIGABYTES
-        broker.shipped.kill()  # a clean stop would wait until the disk has what is removed next
-    shutil.rmtree(broker.shipped.directory)
-    return found
+    records = [Record(number, now_ms, None, bytes(RECORD_BYTES)) for number in range(BATCH_RECORDS)]
+    batch = bytes(build_batch(records))
+    broker.make_topic(topic, 1, RELAXED)
+    measures.warm_memory(2 * len(batch) * BATCHES)
+    yield "1 GB produced", _produce(broker, topic, request_of(topic, 1, batch), BATCHES) / GIGABYTES
+    for protocol in ("plaintext", "ssl"):
+        yield f"1 GB fetched, {protocol}", _fetch(broker, protocol, topic, len(batch)) / GIGABYTES
+    seconds = _produce(broker, topic, produce_request(topic, 1, bytes(100)), SINGLE_REQUESTS)
+    yield "1,000 requests of one record", seconds * 1000 / SINGLE_REQUESTS
+    broker.drop_topic(topic)
+
+
+def _fetch(broker: Rivven, protocol: str, topic: str, batch_bytes: int) -> float:
+    size = FETCH_BATCHES * batch_bytes
+    with measures.wire(broker.connection(protocol)) as client:
+        before = measures.processor_seconds(broker.pid)
+        for offset in range(0, BATCHES * BATCH_RECORDS, FETCH_BATCHES * BATCH_RECORDS):
+            if len(client.call(fetch_request(topic, offset, size))) < size:
+                raise RuntimeError("fetch gave too few records")
+        return measures.processor_seconds(broker.pid) - before
 
 
 def _produce(broker: Rivven, topic: str, request: bytes, times: int) -> float:

@@ -75,7 +75,8 @@ class TurnsBench:
             self._longest()
             try:
                 with Client(connection) as client:
-                    client.call(key, version, request, timeout=ANSWER_SECONDS_MAX)
+                    client.send(key, version, request)
+                    client.receive_frame(ANSWER_SECONDS_MAX)  # not decoded, which would take seconds
             except Closed:
                 refused = ", refused"
             longest = min(longest, self._longest())

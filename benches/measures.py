@@ -92,7 +92,7 @@ def fetch_megabytes(
 @contextlib.contextmanager
 def wire(connection: Connection) -> Iterator[Wire]:
     host, _, port = connection.bootstrap.rpartition(":")
-    client = Wire(host, int(port))
+    client = Wire(host, int(port), connection.ca)
     try:
         yield client
     finally:

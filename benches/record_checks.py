@@ -22,7 +22,7 @@ from rivven.records.record_checks import compiled
 from rivven.records.validation import INLINE_INFLATED_MAX, look_now, rules_for
 
 RECORD_BYTES = 1024
-REQUESTS = 1500
+REQUESTS = 500
 ROUNDS = 5
 SHARE_MAX = 5.0  # percent
 CASES = {

@@ -1,4 +1,4 @@
-"""One Produce request after another over a plain socket: what the broker needs, without a client's threads.
+"""One request after another over a socket: what the broker needs, without a client's threads.
 
 Pure encoding plus a blocking socket. Produce version 7 and the record batch format are Kafka's.
 """
@@ -6,8 +6,10 @@ Pure encoding plus a blocking socket. Produce version 7 and the record batch for
 from __future__ import annotations
 
 import socket
+import ssl
 import struct
 import time
+from pathlib import Path
 
 from crc32c import crc32c
 
@@ -51,6 +53,13 @@ def request_of(topic: str, partitions: int, batch: bytes, acks: int = -1) -> byt
     return struct.pack(">i", len(frame)) + frame
 
 
+def fetch_request(topic: str, offset: int, size: int) -> bytes:
+    """A framed Fetch of version 4 for at most `size` bytes of partition 0."""
+    body = struct.pack(">iiiibih", -1, 0, 1, size, 0, 1, len(topic)) + topic.encode()
+    frame = _HEAD.pack(1, 4, 1, -1) + body + struct.pack(">iiqi", 1, 0, offset, size)
+    return struct.pack(">i", len(frame)) + frame
+
+
 def error_codes(answer: bytes, topic: str, partitions: int) -> set[int]:
     """The error codes in a Produce answer (without its size)."""
     at = 4 + 4 + 2 + len(topic.encode()) + 4
@@ -61,9 +70,13 @@ def error_codes(answer: bytes, topic: str, partitions: int) -> set[int]:
 class Wire:
     """A connection that sends one request and waits for its answer."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, ca: Path | None = None) -> None:
         self._socket = socket.create_connection((host, port), timeout=ANSWER_SECONDS_MAX)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if ca is not None:
+            self._socket = ssl.create_default_context(cafile=ca).wrap_socket(
+                self._socket, server_hostname=host
+            )
 
     def call(self, request: bytes) -> bytes:
         self._socket.sendall(request)
@@ -74,10 +87,10 @@ class Wire:
         self._socket.close()
 
     def _exactly(self, count: int) -> bytes:
-        parts = b""
+        parts = bytearray()
         while len(parts) < count:
             part = self._socket.recv(count - len(parts))
             if not part:
                 raise ConnectionError("the broker closed the connection")
             parts += part
-        return parts
+        return bytes(parts)
