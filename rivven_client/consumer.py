@@ -99,6 +99,9 @@ class Consumer(Generic[Value]):
     async def __anext__(self) -> Record[Value]:
         while not self._closed:
             if self._fetching is None and (message := self._reading.take()) is not None:
+                if self._load is None:  # saves a call for each record
+                    content: Any = message.value()
+                    return Record(message, content)
                 return record_of(message, self._load)
             await self._fetch(WAIT_S)
         raise StopAsyncIteration

@@ -95,8 +95,10 @@ def test_pausing_neither_skips_nor_commits_what_was_fetched_ahead(broker, login,
     assert broker.lag(topic) == 6
 
 
-def test_the_hook_of_an_assignment_may_seek(login, topic):
+@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
+def test_the_hook_of_an_assignment_may_seek(login, topic, strategy):
     write(login, topic)
+    login["settings"] = {"partition.assignment.strategy": strategy}
     consumer = sync.Consumer(topic, group=topic, on_assigned=lambda _: consumer.seek(topic, 0, 7), **login)
     with consumer:
         assert next(consumer).offset == 7
@@ -108,6 +110,24 @@ def test_a_start_time_does_not_count_for_a_group_with_offsets(login, topic):
         admin.reset_group(topic, topic)
     with sync.Consumer(topic, group=topic, start=datetime.now(UTC), **login) as consumer:
         assert next(consumer).offset == 0
+
+
+def test_a_rebalance_repeats_and_skips_nothing(broker, login, topic):
+    write(login, topic, range(3))
+    assignments = []
+
+    def assigned(places):
+        assignments.append(places)
+        if len(assignments) == 2:
+            write(login, topic)
+
+    settings = {"heartbeat.interval.ms": 100}
+    with sync.Consumer(topic, group=topic, on_assigned=assigned, settings=settings, **login) as consumer:
+        assert [next(consumer).offset for _ in range(3)] == [0, 1, 2]
+        consumer.commit()
+        consumer.pause()
+        broker.rebalance(topic)
+        assert next(consumer).offset == 3
 
 
 @pytest.mark.parametrize("group", [None, "renewing"])
