@@ -105,6 +105,9 @@ _KINDS = {
     FailureKind.TIMEOUT: ("_TIMED_OUT", "REQUEST_TIMED_OUT", "_MSG_TIMED_OUT", "_TIMED_OUT_QUEUE"),
 }
 
+_LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
+"""librdkafka reports a connection that is lost during a login with the code of a refused login."""
+
 
 def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     """The failure for an error of librdkafka or of the broker; `about` names what was asked for."""
@@ -115,6 +118,8 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     reason = f"{about}: {reason}" if about else reason
     if "SSL alert number" in reason:  # with TLS 1.3 it comes after the handshake, as a broken connection
         return ClientFailed(reason, FailureKind.CERTIFICATE)
+    if code == KafkaError._AUTHENTICATION and any(cause in reason for cause in _LOGIN_INTERRUPTED):
+        return ClientFailed(reason, FailureKind.UNREACHABLE)
     for kind, names in _KINDS.items():
         if any(getattr(KafkaError, name, None) == code for name in names):
             return ClientFailed(reason, kind)

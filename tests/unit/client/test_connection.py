@@ -80,3 +80,10 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
 def test_a_mechanism_that_nobody_chose_is_asked_for() -> None:
     with pytest.raises(ClientFailed, match=r"sasl\.mechanism is missing"):
         _made(Producer, {"bootstrap.servers": "localhost", "security.protocol": "sasl_ssl"})
+
+
+@pytest.mark.parametrize("cause", [KafkaError._TRANSPORT, KafkaError._TIMED_OUT])
+def test_a_connection_lost_during_the_login_is_no_refusal(cause: int) -> None:
+    asked = connection()
+    asked._failed(KafkaError(KafkaError._AUTHENTICATION, f"handshake failed: {KafkaError(cause).str()}"))
+    assert asked.refusal() is None
