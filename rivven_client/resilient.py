@@ -7,9 +7,11 @@ outcome is not known raises OutcomeUnknown.
 
 from __future__ import annotations
 
+import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, cast
 
@@ -56,6 +58,7 @@ class Stats:
     unknown: int = 0
     """Sends of which nobody knows whether they were written."""
     unanswered: int = 0
+    """Calls of `send` that wait for their answer."""
     repeats: int = 0
     """Calls that were made again."""
     circuit: str = "closed"
@@ -96,7 +99,8 @@ class Core:
         self._resilience = Resilience(options.get("failures_max", 5), options.get("open_s", 10.0))
         self.admin = ResilientAdmin(self._resilience, deadline_s, **self.login)
         self._tracing = Tracing() if options.get("tracing", False) else None
-        self._stats = Stats()
+        self._counts: Counter[str] = Counter()
+        self._lock = threading.Lock()
 
     def consumer_options(self, options: ReadingOptions) -> ConsumerOptions:
         """A consumer logs in as the client does, and opens what the client seals."""
@@ -108,6 +112,7 @@ class Core:
     @contextmanager
     def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
         """Around one send: the circuit, the trace, the count."""
+        self._count("unanswered")  # the length of librdkafka's queue would include its log lines
         try:
             with self._resilience.attempt():
                 if self._tracing is None:
@@ -116,25 +121,26 @@ class Core:
                     with self._tracing.sending(topic, headers) as traced:
                         yield traced
         except OutcomeUnknown:
-            self._stats = replace(self._stats, unknown=self._stats.unknown + 1)
+            self._count("unknown")
             raise
         except ClientFailed:
-            self._stats = replace(self._stats, failed=self._stats.failed + 1)
+            self._count("failed")
             raise
-        self._stats = replace(self._stats, sent=self._stats.sent + 1)
+        finally:
+            self._count("unanswered", -1)
+        self._count("sent")
+
+    def _count(self, name: str, change: int = 1) -> None:
+        with self._lock:
+            self._counts[name] += change
 
     def processing(self, record: Record[Any]) -> AbstractContextManager[None]:
         """A span around what is done with a record."""
         return nullcontext() if self._tracing is None else self._tracing.processing(record)
 
-    def stats(self, unanswered: int) -> Stats:
+    def stats(self) -> Stats:
         """What has been done so far."""
-        return replace(
-            self._stats,
-            unanswered=unanswered,
-            repeats=self._resilience.repeats,
-            circuit=self._resilience.state,
-        )
+        return Stats(repeats=self._resilience.repeats, circuit=self._resilience.state, **self._counts)
 
 
 class ResilientClient:
@@ -196,7 +202,7 @@ class ResilientClient:
 
     def stats(self) -> Stats:
         """What has been done so far."""
-        return self._core.stats(len(self._producer))
+        return self._core.stats()
 
     async def close(self) -> None:
         """Wait for what was sent, and let go of everything."""

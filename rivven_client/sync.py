@@ -343,7 +343,7 @@ class ResilientClient:
 
     def stats(self) -> Stats:
         """What has been done so far."""
-        return self._core.stats(len(self._producer))
+        return self._core.stats()
 
     def close(self) -> None:
         """Wait for what was sent, and let go of everything."""

@@ -131,8 +131,9 @@ def test_the_broker_never_has_the_text(broker: tuple[Broker, Path], service: Con
     with Payloads(service("consumer"), fields=FIELDS) as payloads:
         messages = consumer.consume(20, SECONDS_MAX)
         opened = [payloads.open(one.topic(), one.value(), one.headers()) for one in messages]
+        order = next(message for message in messages if message.topic() == "orders")
         with pytest.raises(PayloadDamaged):
-            payloads.open("news", messages[0].value(), messages[0].headers())
+            payloads.open("news", order.value(), order.headers())
     consumer.close()
     assert opened == [RECORD.encode()] * 20
     assert leaks([MARKER], everything_in(directory)) == []

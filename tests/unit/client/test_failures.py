@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+
 import pytest
 from confluent_kafka import KafkaError
 
@@ -41,6 +43,7 @@ def test_the_reason_says_what_was_asked_for_on_one_line() -> None:
 
 def test_the_package_offers_what_it_lists_and_nothing_else() -> None:
     for name in rivven_client.__all__:
-        assert getattr(rivven_client, name).__name__ == name
+        offered = getattr(rivven_client, name)
+        assert offered is getattr(import_module(offered.__module__), name)
     with pytest.raises(AttributeError, match="no attribute"):
         _ = rivven_client.nothing
