@@ -1,0 +1,28 @@
+"""Repeats end with their budget, and an open circuit lets one call find out whether the cluster is back."""
+
+import pytest
+
+from rivven_client import CircuitOpen, Unavailable, resilience
+
+
+def down():
+    raise Unavailable("down")
+
+
+def test_repeats_end_when_the_budget_is_used_up(monkeypatch):
+    monkeypatch.setattr(resilience, "FIRST_WAIT_S", 0)
+    policy = resilience.Resilience(failures_max=1000, open_s=0)
+    for _ in range(2):
+        with pytest.raises(Unavailable, match="down"):
+            policy.repeated(down, 60)
+        assert policy.repeats == resilience.BUDGET
+
+
+def test_one_call_closes_the_circuit_again():
+    policy = resilience.Resilience(failures_max=1, open_s=0)
+    with pytest.raises(Unavailable), policy.attempt():
+        down()
+    assert policy.state == "open"
+    with policy.attempt(), pytest.raises(CircuitOpen):
+        policy.repeated(down, 60)
+    assert policy.state == "closed"
