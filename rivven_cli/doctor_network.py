@@ -11,13 +11,12 @@ import ssl
 import time
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+
+from cryptography import x509
 
 from rivven_cli.exits import Exit
 from rivven_cli.findings import FAILED, WARNING, Finding
-
-if TYPE_CHECKING:
-    from cryptography import x509
 
 KAFKA_PORT = 9092
 ENDS_SOON = timedelta(days=14)
@@ -131,8 +130,6 @@ def _ended(error: OSError) -> tuple[str, str]:
 
 def _refused(place: Place, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
     """Why a certificate was refused and what helps, from a look at it."""
-    from cryptography import x509
-
     shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(place, timeout=timeout_s).encode())
     if error.verify_code in _UNKNOWN_AUTHORITY:
         issuer = shown.issuer.rfc4514_string()
@@ -155,7 +152,6 @@ def _refused(place: Place, error: ssl.SSLCertVerificationError, timeout_s: float
 
 
 def _names(certificate: x509.Certificate) -> list[str]:
-    from cryptography import x509
 
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

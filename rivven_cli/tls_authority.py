@@ -12,20 +12,17 @@ import re
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from rivven.security import pki
+from rivven.security.pki import Authority, PrivateKey
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 from rivven_cli.tls_files import days, stamp
 
-if TYPE_CHECKING:
-    from cryptography import x509
-
-    from rivven.security.pki import Authority, PrivateKey
-
-# The words of rivven.security.pki, which imports a crypto library that --help does not need.
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")
 REASONS = {
@@ -112,7 +109,6 @@ def init_ca(
 
     Keep ca.key away from brokers: nothing but `rivven tls issue` and `crl` reads it.
     """
-    from rivven.security import pki
 
     if ask_passphrase and passphrase_file is not None:
         raise click.UsageError("--ask-passphrase and --passphrase-file exclude each other.")
@@ -185,7 +181,6 @@ def issue(
 
     With --force it replaces a pair; a running broker takes the new one over without a restart.
     """
-    from rivven.security import pki
 
     stem = name or common_name
     if not _STEM.fullmatch(stem):
@@ -250,7 +245,6 @@ def crl(
     A list counts for --valid-for only: brokers refuse every certificate of an authority whose list is too
     old, unless they are told otherwise.
     """
-    from rivven.security import pki
     from rivven.security.private_files import write_private
 
     if reason is not None and not certificates:
@@ -281,7 +275,6 @@ def _authority(
     directory: Path, ca_path: Path | None, ca_key_path: Path | None, passphrase_file: Path | None
 ) -> Authority:
     """Who signs. Raises CommandFailed."""
-    from rivven.security import pki
     from rivven.security.private_files import PrivateFileError, read_bounded, read_private
 
     ca_path, ca_key_path = ca_path or directory / "ca.crt", ca_key_path or directory / "ca.key"
@@ -313,7 +306,6 @@ def _kept(
 
     A list in the authority's name with another signature is refused: going on would drop what it holds.
     """
-    from cryptography import x509
 
     from rivven.security.tls_inspection import CertificateFileError, revocation_lists_in
 
@@ -344,9 +336,7 @@ def _kept(
 
 
 def _to_revoke(file: Path, authority: Authority) -> x509.Certificate:
-    from cryptography import x509
 
-    from rivven.security import pki
     from rivven_cli.pem import certificate_in
 
     try:
@@ -359,13 +349,11 @@ def _to_revoke(file: Path, authority: Authority) -> x509.Certificate:
 
 
 def _reason(word: str | None) -> x509.ReasonFlags | None:
-    from cryptography import x509
 
     return None if word is None else x509.ReasonFlags[REASONS[word]]
 
 
 def _list_pem(*lists: x509.CertificateRevocationList) -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding
 
     return b"".join(one.public_bytes(Encoding.PEM) for one in lists)
 
@@ -383,7 +371,6 @@ def _write_pair(
     key: PrivateKey,
     passphrase: str | None,
 ) -> None:
-    from rivven.security import pki
     from rivven.security.private_files import write_private
 
     try:

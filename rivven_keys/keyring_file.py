@@ -15,7 +15,10 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven_keys import key_file
 from rivven_keys.clock import SystemClock
@@ -44,9 +47,6 @@ from rivven_keys.provider import (
     WrappedKey,
 )
 from rivven_keys.secret_reference import SecretReference
-
-if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 MAGIC: Final = b"RVKR"
 SEALED: Final = 1
@@ -101,7 +101,6 @@ class KeyringFile:
             return WrappedKey(self.name, kek.key_id, nonce + sealed)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
-        from cryptography.exceptions import InvalidTag
 
         if wrapped.provider != self.name:
             raise KeyRefused(f"the key was wrapped by {wrapped.provider}, not by a keyring file")
@@ -239,7 +238,6 @@ class KeyringFile:
     # -- the passphrase --------------------------------------------------------------------------------------
 
     def _seal(self, content: bytearray) -> bytes:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         costs = self._costs or PassphraseCosts(self._entropy(SALT_BYTES))
         nonce = self._entropy(NONCE_BYTES)
@@ -247,8 +245,6 @@ class KeyringFile:
         return head + nonce + AESGCM(self._derived(costs)).encrypt(nonce, bytes(content), MAGIC + head)
 
     def _open(self, payload: bytes) -> bytes:
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         costs, nonce, sealed = split_sealed(payload)
         if self._passphrase is None:
@@ -286,6 +282,5 @@ def _associated(key_id: str, context: Mapping[str, str]) -> bytes:
 
 
 def _aead(key: bytearray) -> AESGCM:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
     return AESGCM(key)

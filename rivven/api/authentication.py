@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Open
@@ -31,12 +31,10 @@ from rivven.security.authn.authenticator import (
     Rejected,
     Step,
 )
+from rivven.security.authn.certificates import CertificateAuthentication
 from rivven.security.authn.sasl import SaslExchange, SaslState
+from rivven.security.tls_trust import ClientTrust
 from rivven.telemetry import Metrics
-
-if TYPE_CHECKING:  # it imports the crypto library, which only listeners that ask for certificates need
-    from rivven.security.authn.certificates import CertificateAuthentication
-    from rivven.security.tls_trust import ClientTrust
 
 _log = logging.getLogger("rivven.auth")
 

@@ -33,6 +33,7 @@ from rivven.security.networks import AllowedNetworks
 from rivven.security.private_files import PrivateFileError
 from rivven.security.sessions import Sessions
 from rivven.security.tls_live import TlsSection
+from rivven.security.tls_trust import PeerChain
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
@@ -153,7 +154,6 @@ class Administration:
     def _judge_certificates(
         self, server: AdminServer, section: TlsSection, tls: TlsMaterial, trail: AuditTrail
     ) -> None:
-        from rivven.security.tls_trust import PeerChain  # with the crypto library
 
         def judge(chain: Sequence[bytes]) -> Callable[[], str | None]:
             return PeerChain(chain, section.trust, self._clock.now_ms).problem

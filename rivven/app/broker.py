@@ -58,12 +58,12 @@ from rivven.security.authn.token_text import TokenHashKeys
 from rivven.security.authz.chain import AuthorizerChain
 from rivven.security.authz.roles import RoleDirectory
 from rivven.security.sessions import Sessions
+from rivven.security.tls_trust import ClientTrust
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
-if TYPE_CHECKING:  # with the crypto library
+if TYPE_CHECKING:
     from rivven.security.keys.operations import KeyService
-    from rivven.security.tls_trust import ClientTrust
 
 
 class Broker:
@@ -131,7 +131,7 @@ class Broker:
         follow_metadata(metadata, replicas, self._tasks)
         audit_signing = AuditSigning(self._auditing, self._storage.secrets)
         if self._storage.encryption is not None:
-            from rivven.app.key_service import start_key_operations  # with the crypto library
+            from rivven.app.key_service import start_key_operations  # Only encryption needs these.
 
             self._key_operations = await start_key_operations(
                 config,

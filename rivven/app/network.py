@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
@@ -21,11 +20,9 @@ from rivven.security.arrivals import Arrivals
 from rivven.security.authn.authenticator import AuthContext, AuthenticatorSource, Credentials
 from rivven.security.authn.sasl import SaslExchange
 from rivven.security.sessions import Sessions
+from rivven.security.tls_trust import ClientTrust
 from rivven.server.listener import ConnectionLimits, Listener, bind_sockets
 from rivven.telemetry import Metrics
-
-if TYPE_CHECKING:  # with the crypto library, which only listeners that ask for certificates need
-    from rivven.security.tls_trust import ClientTrust
 
 
 class Network:

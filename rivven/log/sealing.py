@@ -26,6 +26,8 @@ from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from crc32c import crc32c
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from rivven.errors import StorageFailed
 from rivven.log.files import Buffer
@@ -273,15 +275,10 @@ class _Aead(Protocol):
 class DataKey:
     """A `Sealer` over a data key in memory. Never shown, never compared."""
 
-    __slots__ = ("_aead", "_refused")
+    __slots__ = ("_aead",)
 
     def __init__(self, key: bytes, algorithm: int) -> None:
-        # Imported late: a broker that seals nothing does not pay for it at start-up.
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-
         self._aead: _Aead = AESGCM(key) if algorithm == 1 else ChaCha20Poly1305(key)
-        self._refused = InvalidTag
 
     def seal(self, nonce: bytes, plain: Buffer, associated: bytes, into: memoryview) -> None:
         self._aead.encrypt_into(nonce, plain, associated, into)
@@ -289,5 +286,5 @@ class DataKey:
     def open(self, nonce: Buffer, sealed: Buffer, associated: bytes) -> bytes:
         try:
             return self._aead.decrypt(nonce, sealed, associated)
-        except self._refused:
+        except InvalidTag:
             raise FrameRefused("sealed bytes do not open with this key at this place") from None
