@@ -293,7 +293,7 @@ class Broker:
         services.certificates = made.authentication
         if services.tokens is not None:
             services.tokens.origins["certificate"] = made.revoked
-        return made.identities
+        return lambda trust: CertificateIdentities(made.authentication, trust, self._clock, self._metrics)
 
     def _start_background(self, metadata: MetadataService, replicas: Replicas) -> None:
         start_compaction(

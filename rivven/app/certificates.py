@@ -6,10 +6,8 @@ Built only when some listener asks for certificates.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from pathlib import Path
 
-from rivven.api.authentication import CertificateIdentities
 from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.followed_file import FollowedFile, why
 from rivven.clock import Clock
@@ -23,7 +21,6 @@ from rivven.security.authn.denied_certificates import DeniedCertificates, Denied
 from rivven.security.authn.external_names import ExternalNames, LocalNames
 from rivven.security.authn.principal_rules import NameMapping, RuleError, name_mapping
 from rivven.security.sessions import Sessions
-from rivven.security.tls_trust import ClientTrust
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.watched_files import WatchedFiles
@@ -82,10 +79,6 @@ class ClientCertificates:
         self._clock = clock
         self._metrics = metrics
         sessions.validators.append(self.authentication.still_valid)
-
-    def identities(self, trust: Callable[[], ClientTrust]) -> CertificateIdentities:
-        """What certificates mean on a listener whose clients are judged by `trust`."""
-        return CertificateIdentities(self.authentication, trust, self._clock, self._metrics)
 
     def watch(self, tasks: Tasks) -> None:
         """Follow the file of denied certificates."""

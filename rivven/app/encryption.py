@@ -34,7 +34,11 @@ from rivven.security.keys.key_store import STATE_NAME, KeyStore, open_key_store
 from rivven.security.keys.keyring_file import KEYRING_NAME, open_keyring
 from rivven.security.keys.loader import load_provider
 from rivven.security.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
-from rivven.security.keys.provider import (
+from rivven.security.keys.secrets import PLAIN_FILES, Secrets
+from rivven.security.keys.topic_keys import KeySettings, TopicKeys
+from rivven.tasks import Tasks
+from rivven.telemetry import Metrics
+from rivven_keys.provider import (
     BuiltInProvider,
     KeyContext,
     KeyGone,
@@ -42,10 +46,6 @@ from rivven.security.keys.provider import (
     KeyProviderError,
     ProviderUnavailable,
 )
-from rivven.security.keys.secrets import PLAIN_FILES, Secrets
-from rivven.security.keys.topic_keys import KeySettings, TopicKeys
-from rivven.tasks import Tasks
-from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.keys")
 

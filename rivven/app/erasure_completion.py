@@ -21,8 +21,8 @@ from rivven.security.keys.erasure_certificate import CertificateRefused
 from rivven.security.keys.erasure_files import ErasureFiles
 from rivven.security.keys.erasure_signing import ErasureSigning
 from rivven.security.keys.operations import CertificateEntry
-from rivven.security.keys.provider import BuiltInProvider, KekState, KeyProviderError, ProviderUnavailable
 from rivven.tasks import Tasks
+from rivven_keys.provider import BuiltInProvider, KekState, KeyProviderError, ProviderUnavailable
 
 CHECK_SECONDS: Final = 3_600.0
 """Between two looks; services count the days until a key is destroyed."""

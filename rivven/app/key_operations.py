@@ -38,11 +38,11 @@ from rivven.security.keys.operations import (
     Signing,
     UnknownKeyThing,
 )
-from rivven.security.keys.provider import KeyGone, KeyRefused
 from rivven.security.keys.public_keys import PublicKey
 from rivven.security.keys.topic_keys import TopicKeys
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
+from rivven_keys.provider import KeyGone, KeyRefused
 
 _log = logging.getLogger("rivven.keys")
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from rivven.app.failures import ExitCode, StartFailed
 from rivven.security.authn.token_text import HASH_KEYS_MAX
-from rivven.security.keys.provider import KeyProviderError
 from rivven.security.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets
+from rivven_keys.provider import KeyProviderError
 
 KEY_BYTES: Final = 32
 

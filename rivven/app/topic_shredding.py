@@ -33,10 +33,10 @@ from rivven.security.keys.erasure_signing import ErasureSigning
 from rivven.security.keys.keks import Keks
 from rivven.security.keys.key_store import StoredTopic
 from rivven.security.keys.operations import KeyOperationRefused, KeysBusy, PlaintextHistory, UnknownKeyThing
-from rivven.security.keys.provider import KeyProviderError
 from rivven.security.keys.shredding import Shredder
 from rivven.security.keys.topic_keys import TopicKeys
 from rivven.tasks import Tasks
+from rivven_keys.provider import KeyProviderError
 
 SHRED_SECONDS_MAX = 100.0
 """How long an answer waits for the certificate; the Admin API ends every answer after 120 s."""

@@ -17,9 +17,9 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.utils import CryptographyDeprecationWarning
 
-from rivven.security.authn.certificates import distinguished_name
 from rivven.security.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.security.tls_files import CRL_BYTES_MAX, PEM_BYTES_MAX
+from rivven.security.x509_names import distinguished_name
 
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 

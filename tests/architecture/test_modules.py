@@ -30,7 +30,7 @@ ENTRY_POINTS = {
     "rivven_client.sync": "for programs without an event loop",
 }
 # What installed packages may import by the name it had.
-EARLIER_NAMES = {f"rivven.security.keys.{name}" for name in ("keyring", "kms_session", "vault_session")}
+EARLIER_NAMES = {module.name for module in modules() if module.name.startswith("rivven.security.")}
 
 
 def python_files(folder: str) -> list[Path]:

@@ -14,7 +14,8 @@ from uuid import UUID
 
 import pytest
 
-from rivven.security.keys.provider import (
+from rivven.testing.canary import leaks
+from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     PLAIN_BYTES_MAX,
     BuiltInProvider,
@@ -26,7 +27,6 @@ from rivven.security.keys.provider import (
     ProviderUnavailable,
     WrappedKey,
 )
-from rivven.testing.canary import leaks
 
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")
 OTHER_TOPIC = UUID("99999999-2222-4333-8444-555555555555")

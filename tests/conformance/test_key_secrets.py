@@ -18,10 +18,10 @@ from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.key_file import PrivateFiles
 from rivven.security.keys.key_store import open_key_store
 from rivven.security.keys.keyring_file import KeyringFile
-from rivven.security.keys.provider import KeyContext
 from rivven.security.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
 from rivven.security.keys.topic_ring import decode_ring
 from rivven.testing.canary import leaks
+from rivven_keys.provider import KeyContext
 from tests.conformance.encrypted import MARKERS, EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.test_secrets import Gathered, command_lines

@@ -31,10 +31,10 @@ from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.key_file import PrivateFiles
 from rivven.security.keys.key_store import open_key_store
 from rivven.security.keys.keyring_file import open_keyring
-from rivven.security.keys.provider import KeyContext, KeyGone
 from rivven.security.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
 from rivven.security.keys.topic_keys import KeySettings, TopicKeys
 from rivven.tasks import Tasks
+from rivven_keys.provider import KeyContext, KeyGone
 from tests.unit.log.harness import batch_of
 
 TOPICS = [UUID(int=number) for number in range(1, 7)]

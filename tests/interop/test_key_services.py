@@ -12,9 +12,9 @@ import pytest
 
 from rivven.config.storage import KmsConfig, VaultConfig
 from rivven.security.keys.kms import KmsProvider
-from rivven.security.keys.provider import KeyGone, KeyProviderError, KeyRefused
 from rivven.security.keys.vault import VaultProvider
-from rivven.security.keys.vault_session import VaultSession
+from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused
+from rivven_keys.vault_session import VaultSession
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.kms import ACCESS_KEY, ACCOUNT, REGION, MotoServer
 from tests.shipped.openbao import KEY, OpenBao, TokenReviewer, openbao_program, service_account_jwt

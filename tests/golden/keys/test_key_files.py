@@ -23,10 +23,10 @@ from rivven.log.sealing import parse_segment_header
 from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.key_store import open_key_store
 from rivven.security.keys.keyring_file import KeyringFile
-from rivven.security.keys.provider import KeyContext, KeyGone
 from rivven.security.keys.secrets import TOKEN_HASH, Secrets
 from rivven.security.keys.topic_ring import decode_ring
 from rivven.testing.files import CrashFiles
+from rivven_keys.provider import KeyContext, KeyGone
 
 HERE = Path(__file__).parent
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")

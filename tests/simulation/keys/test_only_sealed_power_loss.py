@@ -26,10 +26,10 @@ from rivven.log.rewriting import Source, Target
 from rivven.log.sealed_traces import Traces, traces_of
 from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.provider import KeyContext
 from rivven.security.keys.topic_keys import KeySettings, TopicKeys
 from rivven.tasks import Tasks
 from rivven.testing.files import CrashFiles, PowerCut
+from rivven_keys.provider import KeyContext
 from tests.unit.log.harness import TOPIC, Broker, batch_of
 from tests.unit.security.keys.key_world import InlineThreads
 from tests.unit.security.keys.scripted_provider import ScriptedProvider

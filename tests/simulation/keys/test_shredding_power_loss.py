@@ -21,11 +21,11 @@ from rivven.security.keys.erasure_certificate import verify
 from rivven.security.keys.erasure_files import ErasureFiles
 from rivven.security.keys.erasure_signing import ErasureSigning
 from rivven.security.keys.keks import Keks
-from rivven.security.keys.provider import KeyContext, KeyGone, WrappedKey
 from rivven.security.keys.secrets import Secrets
 from rivven.security.keys.shredding import Shredder
 from rivven.security.keys.topic_keys import TopicKeys
 from rivven.testing.files import PowerCut
+from rivven_keys.provider import KeyContext, KeyGone, WrappedKey
 from tests.unit.security.keys.key_world import InlineThreads, World, opens, sealed
 from tests.unit.security.keys.scripted_provider import ScriptedProvider
 

@@ -17,10 +17,10 @@ from rivven.security.keys.erasure_files import ErasureFiles
 from rivven.security.keys.erasure_signing import ErasureSigning
 from rivven.security.keys.inventory import Stored
 from rivven.security.keys.keks import DAY_MS, Keks
-from rivven.security.keys.provider import KeyProviderError, ProviderUnavailable
 from rivven.security.keys.secrets import Secrets
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
+from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 from tests.unit.security.keys.key_world import World
 
 ORDERS, LOGS = UUID(int=1), UUID(int=2)

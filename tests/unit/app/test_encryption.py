@@ -23,10 +23,10 @@ from rivven.errors import InvalidConfig
 from rivven.log.workers import WorkerPool
 from rivven.machine.state_machine import JournalRecord
 from rivven.security.keys.keyring_file import KeyringFile, open_keyring
-from rivven.security.keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
 from rivven.security.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
 from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
+from rivven_keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
 
 
 class Home:

@@ -13,7 +13,7 @@ from rivven.app import erasure_completion
 from rivven.app.key_operations import KeyOperations
 from rivven.security.keys.erasure_certificate import verify
 from rivven.security.keys.operations import CertificateEntry
-from rivven.security.keys.provider import KeyRefused, ProviderUnavailable
+from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from tests.unit.app.key_site import LOGS, Site
 
 UNTIL_MS = 10**13

@@ -10,7 +10,7 @@ import pytest
 from rivven.app import key_age
 from rivven.audit.sinks import AuditUnavailable
 from rivven.security.keys.keks import DAY_MS
-from rivven.security.keys.provider import KeyRefused, ProviderUnavailable
+from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from tests.unit.app.key_site import LOGS, Site, states
 
 

@@ -12,7 +12,7 @@ from rivven.security.keys.operations import (
     PublicKey,
     UnknownKeyThing,
 )
-from rivven.security.keys.provider import KeyProviderError
+from rivven_keys.provider import KeyProviderError
 from tests.unit.app.key_site import LOGS, ORDERS, Site
 
 

@@ -14,7 +14,7 @@ from rivven.errors import StorageFailed
 from rivven.security.keys import shredding
 from rivven.security.keys.erasure_certificate import verify
 from rivven.security.keys.operations import KeyOperationRefused, KeysBusy, PlaintextHistory, UnknownKeyThing
-from rivven.security.keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable
+from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.app.key_site import LOGS, ORDERS, Site, states
 
 

@@ -16,19 +16,7 @@ MOVED = {
     "rivven.config.secrets": "rivven_keys.secret_reference",
     "rivven.errors": "rivven_keys.errors",
     "rivven.log.framed_file": "rivven_keys.framed_file",
-    **{
-        f"rivven.security.keys.{name}": f"rivven_keys.{name}"
-        for name in (
-            "provider",
-            "key_file",
-            "keyring",
-            "keyring_file",
-            "kms",
-            "kms_session",
-            "vault",
-            "vault_session",
-        )
-    },
+    "rivven.security.keys.provider": "rivven_keys.provider",
 }
 
 

@@ -28,10 +28,10 @@ from rivven.security.keys.operations import (
     Rotated,
     UnknownKeyThing,
 )
-from rivven.security.keys.provider import KekInfo
 from rivven.security.keys.public_keys import PublicKey
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
+from rivven_keys.provider import KekInfo
 from tests.unit.security.keys.erasure_samples import an_erasure
 
 ALICE = Principal("User", "alice")

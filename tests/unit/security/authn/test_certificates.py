@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 from rivven.security.authn.authenticator import Authenticated, Credential, Rejected
 from rivven.security.authn.certificates import (
     CertificateAuthentication,
-    distinguished_name,
     read_certificate,
 )
 from rivven.security.authn.external_names import ExternalNames
 from rivven.security.authn.principal_rules import name_mapping
 from rivven.security.authz.authorizer import Subject
 from rivven.security.certificate import MalformedCertificate
+from rivven.security.x509_names import distinguished_name
 from rivven.types import Principal
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 

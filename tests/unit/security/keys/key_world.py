@@ -14,10 +14,10 @@ from rivven.log.threads import Job, LoopThreads, Threads
 from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.held_topics import RETRY_SECONDS_MAX
 from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.provider import KeyContext, KeyProviderError, ProviderUnavailable
 from rivven.security.keys.topic_keys import KeySettings, TopicKeys
 from rivven.tasks import Tasks
 from rivven.testing.files import CrashFiles
+from rivven_keys.provider import KeyContext, KeyProviderError, ProviderUnavailable
 from tests.unit.log.harness import ManualClock, batch_of
 from tests.unit.security.keys.scripted_provider import ScriptedProvider
 

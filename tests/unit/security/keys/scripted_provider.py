@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from rivven.security.keys.keyring_file import KeyringFile
-from rivven.security.keys.provider import Destruction, KekInfo, KekState, KeyProviderError, WrappedKey
 from rivven.testing.files import CrashFiles
+from rivven_keys.provider import Destruction, KekInfo, KekState, KeyProviderError, WrappedKey
 
 
 class ScriptedProvider:

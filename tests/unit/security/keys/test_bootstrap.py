@@ -10,9 +10,9 @@ import pytest
 
 from rivven.security.keys.bootstrap import MetadataKey
 from rivven.security.keys.key_file import KeyFileRefused
-from rivven.security.keys.provider import KeyGone, KeyMismatch, KeyProviderError, KeyRefused
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles, Fault, PowerCut
+from rivven_keys.provider import KeyGone, KeyMismatch, KeyProviderError, KeyRefused
 from tests.unit.security.keys.scripted_provider import ScriptedProvider
 
 PATH = "/encryption.key"

@@ -13,9 +13,9 @@ import pytest
 
 from rivven.log.sealing import KeyUnavailable
 from rivven.security.keys.held_topics import CALLS_MAX, RETRY_SECONDS_MAX, RETRY_SECONDS_MIN
-from rivven.security.keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable, WrappedKey
 from rivven.security.keys.topic_keys import TopicKeys
 from rivven.testing.files import PowerCut
+from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable, WrappedKey
 from tests.unit.security.keys.key_world import PATH, TOPIC, InlineThreads, World, opens, sealed, until
 
 

@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from rivven.security.keys.inventory import KeyInventory, Stored, TopicKeyUse, percent, take_inventory
-from rivven.security.keys.provider import KekInfo
+from rivven_keys.provider import KekInfo
 
 
 def a_topic(name: str, keks: dict[str, str], sealed: dict[str | None, Stored], **more: bool) -> TopicKeyUse:

@@ -10,7 +10,7 @@ import pytest
 
 from rivven.security.keys.erasure_files import ErasureFiles
 from rivven.security.keys.keks import DAY_MS, Keks, due
-from rivven.security.keys.provider import KekInfo, KeyProviderError, KeyRefused, ProviderUnavailable
+from rivven_keys.provider import KekInfo, KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.security.keys.key_world import TOPIC, World
 
 

@@ -18,14 +18,14 @@ from rivven.security.keys.key_store import (
     StoredTopic,
     open_key_store,
 )
-from rivven.security.keys.provider import (
+from rivven.testing.files import CrashFiles, Fault, PowerCut
+from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     KEY_ID_CHARACTERS_MAX,
     KeyRefused,
     ProviderUnavailable,
     WrappedKey,
 )
-from rivven.testing.files import CrashFiles, Fault, PowerCut
 
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")
 STORED = StoredTopic(TOPIC, "payroll", (b"a" * 16, b"b" * 16), (1, 2), WrappedKey("file", "k1", b"x"), True)

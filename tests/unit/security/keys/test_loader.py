@@ -11,7 +11,7 @@ from rivven.config.storage import EncryptionConfig
 from rivven.security.extensions import Extensions, UnknownExtension
 from rivven.security.keys.loader import PROVIDERS, load_provider
 from rivven.security.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
-from rivven.security.keys.provider import (
+from rivven_keys.provider import (
     KeyGone,
     KeyMismatch,
     KeyProviderError,

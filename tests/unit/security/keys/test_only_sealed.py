@@ -17,9 +17,9 @@ from rivven.log.sealed_traces import Traces
 from rivven.log.sealing import KeyUnavailable
 from rivven.security.keys.held_topics import CALLS_MAX
 from rivven.security.keys.key_store import StoredTopic, open_key_store
-from rivven.security.keys.provider import KeyProviderError
 from rivven.security.keys.topic_keys import TopicKeys
 from rivven.testing.files import Fault, PowerCut
+from rivven_keys.provider import KeyProviderError
 from tests.unit.security.keys.key_world import PATH, TOPIC, InlineThreads, World, until
 
 

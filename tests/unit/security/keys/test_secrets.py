@@ -9,10 +9,10 @@ import pytest
 
 from rivven.security.keys.key_file import KeyFileRefused
 from rivven.security.keys.key_store import KeyStore, open_key_store
-from rivven.security.keys.provider import KeyRefused
 from rivven.security.keys.secrets import AUDIT_SIGNING, PLAIN_FILES, TOKEN_HASH, Secrets
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles, PowerCut
+from rivven_keys.provider import KeyRefused
 
 KEY = bytes(range(32))
 SECRET = b"s" * 31 + b"t"

@@ -13,7 +13,8 @@ from rivven.errors import StorageFailed
 from rivven.security.keys import shredding
 from rivven.security.keys.erasure import Erasure, Step, decode, encode
 from rivven.security.keys.erasure_certificate import certificate_of, key_id_of, verify
-from rivven.security.keys.provider import (
+from rivven.security.keys.shredding import Shredder, StillInUse
+from rivven_keys.provider import (
     Destruction,
     KekInfo,
     KekState,
@@ -22,7 +23,6 @@ from rivven.security.keys.provider import (
     ProviderUnavailable,
     WrappedKey,
 )
-from rivven.security.keys.shredding import Shredder, StillInUse
 from tests.unit.security.keys.erasure_samples import TOPIC_ID, an_erasure
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"\x03" * 32)

@@ -8,8 +8,8 @@ import pytest
 
 from rivven.log.sealing import FrameRefused, KeyUnavailable
 from rivven.security.keys.key_store import FORMER_NAMES_MAX, KEYS_MAX
-from rivven.security.keys.provider import KeyRefused
 from rivven.testing.canary import leaks
+from rivven_keys.provider import KeyRefused
 from tests.unit.security.keys.key_world import PATH, TOPIC, World, opens, sealed
 
 

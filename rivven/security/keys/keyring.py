@@ -1,3 +1,0 @@
-"""What a keyring file holds: `rivven_keys.keyring` under its earlier name."""
-
-from rivven_keys.keyring import *  # noqa: F403
