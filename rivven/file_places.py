@@ -10,9 +10,10 @@ import os
 import re
 import stat
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
+
+from msgspec import Struct
 
 MOUNTS = Path("/proc/self/mountinfo")
 """proc(5). Reading it touches none of the mounts that it lists."""
@@ -38,8 +39,7 @@ class Directory(NamedTuple):
     inode: int
 
 
-@dataclass(frozen=True, slots=True)
-class Places:
+class Places(Struct, frozen=True):
     """`directories` in which changes of the files show, and whether all of them do (`telling`)."""
 
     directories: frozenset[Directory]

@@ -5,7 +5,7 @@ What is not a row here is not offered, and ApiVersions lists exactly these rows.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from rivven.api import (
     acls,
@@ -30,8 +30,7 @@ from rivven.api.table import UNAUDITED, Row, Table
 from rivven.protocol.api import APIS, ApiKey
 
 
-@dataclass(frozen=True, slots=True)
-class HandlerSet:
+class HandlerSet(Struct, frozen=True):
     """The handlers rows refer to."""
 
     versions: authentication.VersionsHandler

@@ -12,8 +12,9 @@ from __future__ import annotations
 import hashlib
 import posixpath
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from rivven.audit.chain import Head, Line
 from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
@@ -33,8 +34,7 @@ RETENTION = "retention"
 _RETENTION_MARK: Final = b'"event_type":"audit","principal":null,"action":"retention"'
 
 
-@dataclass(frozen=True, slots=True)
-class FileRules:
+class FileRules(Struct, frozen=True):
     """When a file is full and when it goes; None for never."""
 
     bytes_max: int = 100 << 20

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any
+
+from msgspec import Struct
 
 from rivven.audit.verify import lines_of
 from rivven.log.files import Files
@@ -21,8 +22,7 @@ logs are searched by `rivven audit search`, in a process of its own."""
 Event = Mapping[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class EventFilter:
+class EventFilter(Struct, frozen=True):
     """Which events: each condition that is not empty must hold. Texts may use ``*`` and ``?``.
 
     `since` and `until` are timestamps as in the lines; RFC 3339 in UTC compares as text.

@@ -14,8 +14,9 @@ import json
 import socket
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, Literal
+
+from msgspec import Struct
 
 from rivven.audit.chain import Line
 from rivven.audit.events import DENIED, FAILURE, AuditEvent
@@ -38,8 +39,7 @@ _APP_NAME: Final = "rivven"
 Transport = Literal["udp", "tcp", "tls"]
 
 
-@dataclass(frozen=True, slots=True)
-class SyslogServer:
+class SyslogServer(Struct, frozen=True):
     """Where messages go; `ca_path` says who signed its certificate (TLS; None: the system's authorities)."""
 
     host: str

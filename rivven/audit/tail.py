@@ -6,9 +6,10 @@ It reads only the end of the file. The module `verify` checks the lines before i
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
+
+from msgspec import Struct
 
 from rivven.audit.chain import Head, line_hash
 from rivven.audit.events import LINE_BYTES_MAX
@@ -18,8 +19,7 @@ TAIL_BYTES: Final = 1 << 20
 """How far back a whole line is looked for: one write of the sink is no larger, so a crash damages no more."""
 
 
-@dataclass(frozen=True, slots=True)
-class Numbered:
+class Numbered(Struct, frozen=True):
     """What the chain needs of a line: its number, the hash it names, and when it was written."""
 
     sequence: int
@@ -35,8 +35,7 @@ class Numbered:
             return None
 
 
-@dataclass(frozen=True, slots=True)
-class Tail:
+class Tail(Struct, frozen=True):
     """`head` is None when no whole line was found; `good_bytes` is where the last one ends."""
 
     head: Head | None

@@ -11,8 +11,9 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from rivven.audit.aggregation import Decisions
 from rivven.audit.chain import Chain, Head, Line, Sign
@@ -52,8 +53,7 @@ LINES_AT_ONCE: Final = 50
 """Chained before the event loop gets a turn: a line takes some 30 µs."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrailSettings:
+class TrailSettings(Struct, frozen=True):
     """`types` of events that are recorded, `each` allowed decision or counts, `block` or count when
     `backlog_max` events wait for a required sink."""
 

@@ -7,16 +7,16 @@ exception.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from rivven.coordinator.events import CommittedOffset
 from rivven.coordinator.group import GroupState, Protocols
 from rivven.errors import ErrorCode
 
 
-@dataclass(frozen=True, slots=True)
-class JoinGroup:
+class JoinGroup(Struct, frozen=True):
     """A client wants to be, or stay, a member. The answer may be held until the rebalance completes."""
 
     group_id: str
@@ -44,8 +44,7 @@ class JoinedMember(NamedTuple):
     metadata: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class JoinReply:
+class JoinReply(Struct, frozen=True):
     error: ErrorCode
     member_id: str
     generation: int = -1
@@ -56,8 +55,7 @@ class JoinReply:
     members: tuple[JoinedMember, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class SyncGroup:
+class SyncGroup(Struct, frozen=True):
     """A member asks for its assignment; the leader brings everybody's. Held until the leader's has come."""
 
     group_id: str
@@ -69,16 +67,14 @@ class SyncGroup:
     assignments: tuple[tuple[str, bytes], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class SyncReply:
+class SyncReply(Struct, frozen=True):
     error: ErrorCode
     protocol_type: str | None = None
     protocol: str | None = None
     assignment: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
-class Heartbeat:
+class Heartbeat(Struct, frozen=True):
     """A member is alive; answered with an `ErrorCode`."""
 
     group_id: str
@@ -87,8 +83,7 @@ class Heartbeat:
     instance_id: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class LeaveGroup:
+class LeaveGroup(Struct, frozen=True):
     """Members, as (member id, instance id), leave or are removed; answered with one `ErrorCode` each."""
 
     group_id: str
@@ -103,8 +98,7 @@ class OffsetToCommit(NamedTuple):
     metadata: str
 
 
-@dataclass(frozen=True, slots=True)
-class CommitOffsets:
+class CommitOffsets(Struct, frozen=True):
     """Answered with one `ErrorCode` per offset, in order."""
 
     group_id: str
@@ -118,30 +112,26 @@ class CommitOffsets:
     """v9+: a group that does not exist has an error code of its own."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteOffsets:
+class DeleteOffsets(Struct, frozen=True):
     """Answered with an `ErrorCode` for all, or a tuple of one per partition, in order."""
 
     group_id: str
     partitions: tuple[tuple[str, int], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteGroup:
+class DeleteGroup(Struct, frozen=True):
     """Answered with an `ErrorCode`."""
 
     group_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class DescribeGroup:
+class DescribeGroup(Struct, frozen=True):
     """Answered with a `GroupDescription`, or None when there is no such group."""
 
     group_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class MemberDescription:
+class MemberDescription(Struct, frozen=True):
     member_id: str
     instance_id: str | None
     client_id: str
@@ -150,8 +140,7 @@ class MemberDescription:
     assignment: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class GroupDescription:
+class GroupDescription(Struct, frozen=True):
     group_id: str
     state: GroupState
     protocol_type: str
@@ -159,8 +148,7 @@ class GroupDescription:
     members: tuple[MemberDescription, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ListGroups:
+class ListGroups(Struct, frozen=True):
     """Answered with a tuple of `GroupListing`."""
 
 
@@ -170,15 +158,13 @@ class GroupListing(NamedTuple):
     state: GroupState
 
 
-@dataclass(frozen=True, slots=True)
-class ExpireOffsets:
+class ExpireOffsets(Struct, frozen=True):
     """Remove what nobody used for the retention time in these groups; answered with how many offsets went."""
 
     group_ids: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetTopics:
+class ForgetTopics(Struct, frozen=True):
     """These topics are gone: remove their offsets, at most `limit` of them; answered with how many went."""
 
     topics: frozenset[str]

@@ -6,8 +6,9 @@ event per key is all that compaction must keep. Volatile events never reach a jo
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from rivven.coordinator.group import Group, GroupStored
 
@@ -22,15 +23,13 @@ class CommittedOffset(NamedTuple):
     expire_ms: int = -1
 
 
-@dataclass(frozen=True, slots=True)
-class GroupRemoved:
+class GroupRemoved(Struct, frozen=True):
     """Durable: the group's own record is gone (its offsets have events of their own)."""
 
     group_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class OffsetStored:
+class OffsetStored(Struct, frozen=True):
     """Durable: a group committed an offset."""
 
     group_id: str
@@ -39,8 +38,7 @@ class OffsetStored:
     committed: CommittedOffset
 
 
-@dataclass(frozen=True, slots=True)
-class OffsetRemoved:
+class OffsetRemoved(Struct, frozen=True):
     """Durable: a committed offset expired, was deleted, or lost its topic."""
 
     group_id: str
@@ -51,22 +49,19 @@ class OffsetRemoved:
 DurableEvent = GroupStored | GroupRemoved | OffsetStored | OffsetRemoved
 
 
-@dataclass(frozen=True, slots=True)
-class GroupMoved:
+class GroupMoved(Struct, frozen=True):
     """Volatile: the group as it now stands, waiting tickets and deadlines included."""
 
     group: Group
 
 
-@dataclass(frozen=True, slots=True)
-class GroupRested:
+class GroupRested(Struct, frozen=True):
     """Volatile: nothing is known about the group beyond what is durable."""
 
     group_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class SessionRenewed:
+class SessionRenewed(Struct, frozen=True):
     """Volatile: a member was heard of. Without effect on one that waits for an answer."""
 
     group_id: str
@@ -74,8 +69,7 @@ class SessionRenewed:
     deadline: int
 
 
-@dataclass(frozen=True, slots=True)
-class DeadlineSeen:
+class DeadlineSeen(Struct, frozen=True):
     """Volatile: the group was looked at and has nothing due before its next deadline."""
 
     group_id: str

@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from msgspec import Struct
+
 Protocols = tuple[tuple[str, bytes], ...]
 """(assignor name, metadata) in the member's order of preference; metadata is never looked into here."""
 
@@ -24,8 +26,7 @@ class GroupState(StrEnum):
     DEAD = "Dead"
 
 
-@dataclass(frozen=True, slots=True)
-class StoredMember:
+class StoredMember(Struct, frozen=True):
     """A member as it is kept on disk: of its assignors only the chosen one's metadata."""
 
     member_id: str
@@ -38,8 +39,7 @@ class StoredMember:
     assignment: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class GroupStored:
+class GroupStored(Struct, frozen=True):
     """Durable: a generation got its assignments, a group became empty, or a static member took a new id."""
 
     group_id: str
@@ -51,8 +51,7 @@ class GroupStored:
     members: tuple[StoredMember, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
+class Member(Struct, frozen=True):
     """One member as it joined; `assignment` is what the leader gave it in the present generation."""
 
     member_id: str

@@ -5,7 +5,7 @@ Pure. Every path either answers the ticket or leaves it in `group.joining`, wher
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from rivven.coordinator import rebalance
 from rivven.coordinator.commands import JoinGroup, JoinReply

@@ -5,7 +5,7 @@ Pure. `check_*` judge a command against the group as it is; the other functions 
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from rivven.coordinator import rebalance
 from rivven.coordinator.commands import Heartbeat, LeaveGroup, SyncGroup

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 MS_PER_MINUTE = 60_000
 
@@ -24,8 +25,7 @@ def name_fits(name: str | None) -> bool:
     return name is None or len(name) * 4 <= NAME_BYTES_MAX or len(name.encode()) <= NAME_BYTES_MAX
 
 
-@dataclass(frozen=True, slots=True)
-class GroupSettings:
+class GroupSettings(Struct, frozen=True):
     """Defaults are Kafka's, except `max_size` (see the broker settings table)."""
 
     session_min_ms: int = 6_000

@@ -6,8 +6,9 @@ Each method is a small step that keeps these three consistent. The modules `join
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from rivven.coordinator.commands import JoinedMember, JoinReply, SyncReply
 from rivven.coordinator.events import DurableEvent, GroupMoved, GroupRested, VolatileEvent

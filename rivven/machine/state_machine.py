@@ -11,8 +11,9 @@ failure.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
+
+from msgspec import Struct
 
 from rivven.errors import ErrorCode, RivvenError
 
@@ -24,8 +25,7 @@ class JournalRecord(NamedTuple):
     value: bytes | None
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
+class Outcome(Struct, frozen=True):
     """What a command leads to.
 
     `events` are applied before `volatile`. `replies` are (ticket, value) pairs: one command may answer any
@@ -40,8 +40,7 @@ class Outcome:
     wake_at: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Wake:
+class Wake(Struct, frozen=True):
     """The command the runner gives a machine at its `wake_at`, once after start and once after a rebuild.
 
     It has no ticket. The machine must answer with the `wake_at` of its next deadline.

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
@@ -41,15 +42,13 @@ ACLS_PER_RECORD = 500
 """Rules per snapshot event, so that one record stays below 100 KB."""
 
 
-@dataclass(frozen=True, slots=True)
-class AclsAdded:
+class AclsAdded(Struct, frozen=True):
     """Rules that now hold."""
 
     bindings: tuple[AclBinding, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AclsRemoved:
+class AclsRemoved(Struct, frozen=True):
     """Rules that no longer hold."""
 
     bindings: tuple[AclBinding, ...]

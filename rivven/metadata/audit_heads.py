@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.errors import InvalidRequest
 from rivven.metadata.family import EventCodec, Image
@@ -17,16 +18,14 @@ from rivven.metadata.family import EventCodec, Image
 _HASH = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
-@dataclass(frozen=True, slots=True)
-class KeepAuditHead:
+class KeepAuditHead(Struct, frozen=True):
     """Command: the line `sequence` with this hash (hex) is on stable storage. No reply."""
 
     sequence: int
     hash: str
 
 
-@dataclass(frozen=True, slots=True)
-class AuditHeadKept:
+class AuditHeadKept(Struct, frozen=True):
     """Event: the newest line that is known to have been on stable storage."""
 
     sequence: int

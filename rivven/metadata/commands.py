@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from uuid import UUID
 
+from msgspec import Struct
+
 from rivven.protocol.scram import ScramVerifier
 from rivven.types import AclBinding, AclFilter
 
@@ -16,15 +18,13 @@ DEFAULT = -1
 """As partition count or replication factor: what the broker's settings say (KIP-464)."""
 
 
-@dataclass(frozen=True, slots=True)
-class InitialiseCluster:
+class InitialiseCluster(Struct, frozen=True):
     """Give the cluster its id unless it has one. Reply: the id it has."""
 
     cluster_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class CreateTopic:
+class CreateTopic(Struct, frozen=True):
     """Create a topic. Reply: the `Topic`, also (but not created) under `validate_only`.
 
     `assignments` are (partition, replicas) pairs; `configs` as sent, values may be None.
@@ -41,15 +41,13 @@ class CreateTopic:
     """Set by the broker itself, for its own topics."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteTopic:
+class DeleteTopic(Struct, frozen=True):
     """Delete the topic with this id. Reply: the `Topic` that was."""
 
     topic_id: UUID
 
 
-@dataclass(frozen=True, slots=True)
-class CreatePartitions:
+class CreatePartitions(Struct, frozen=True):
     """Grow a topic to `count` partitions. Reply: the `Topic` as it becomes."""
 
     name: str
@@ -67,8 +65,7 @@ class ConfigOperation(IntEnum):
     SUBTRACT = 3
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigChange:
+class ConfigChange(Struct, frozen=True):
     """One change of one setting; `operation` is the wire code, known or not."""
 
     name: str
@@ -76,8 +73,7 @@ class ConfigChange:
     value: str | None
 
 
-@dataclass(frozen=True, slots=True)
-class AlterTopicConfigs:
+class AlterTopicConfigs(Struct, frozen=True):
     """Change a topic's own settings; `replace` forgets all that are not named. Reply: None."""
 
     name: str
@@ -86,8 +82,7 @@ class AlterTopicConfigs:
     validate_only: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class AlterBrokerConfigs:
+class AlterBrokerConfigs(Struct, frozen=True):
     """Change dynamic broker settings of a scope ("" or a node id as text). Reply: None."""
 
     scope: str
@@ -107,16 +102,14 @@ class ScramUpsertion:
     salted_password: bytes = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
-class ScramDeletion:
+class ScramDeletion(Struct, frozen=True):
     """Remove a credential; `mechanism` is the wire code."""
 
     user: str
     mechanism: int
 
 
-@dataclass(frozen=True, slots=True)
-class AlterScram:
+class AlterScram(Struct, frozen=True):
     """Change credentials (KIP-554). Reply: dict of user -> RivvenError or None, in order of first mention.
 
     All changes of one user happen or none.
@@ -126,8 +119,7 @@ class AlterScram:
     upsertions: tuple[ScramUpsertion, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class StoreScram:
+class StoreScram(Struct, frozen=True):
     """Store verifiers the broker made itself (first start, offline tool, Admin API). Reply: None.
 
     A `new` user begins in `groups` or as a super user, in the same step; it is refused with
@@ -141,29 +133,25 @@ class StoreScram:
     super_user: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class CreateAcls:
+class CreateAcls(Struct, frozen=True):
     """Add rules. Reply: a list with a RivvenError or None for each."""
 
     bindings: tuple[AclBinding, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteAcls:
+class DeleteAcls(Struct, frozen=True):
     """Remove the rules filters match. Reply: for each filter a RivvenError or the list of what it matched."""
 
     filters: tuple[AclFilter, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveAcls:
+class RemoveAcls(Struct, frozen=True):
     """Remove exactly these rules, as far as they exist. Reply: None."""
 
     bindings: tuple[AclBinding, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class ReserveProducerIds:
+class ReserveProducerIds(Struct, frozen=True):
     """Take `count` producer ids out of circulation. Reply: the first of them."""
 
     count: int

@@ -6,9 +6,10 @@ Pure. Every setting of the tables has an entry; sources and the order of synonym
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from enum import IntEnum
 from itertools import dropwhile
+
+from msgspec import Struct
 
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
 from rivven.config.settings import Setting, SettingValue
@@ -26,8 +27,7 @@ class ConfigSource(IntEnum):
     DEFAULT = 5
 
 
-@dataclass(frozen=True, slots=True)
-class Synonym:
+class Synonym(Struct, frozen=True):
     """One place a value could come from."""
 
     name: str
@@ -35,8 +35,7 @@ class Synonym:
     source: ConfigSource
 
 
-@dataclass(frozen=True, slots=True)
-class ConfigEntry:
+class ConfigEntry(Struct, frozen=True):
     """One setting. `synonyms` begins with the place that counts."""
 
     setting: Setting
@@ -46,8 +45,7 @@ class ConfigEntry:
     synonyms: tuple[Synonym, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerLayers:
+class BrokerLayers(Struct, frozen=True):
     """Where broker settings come from, highest first: this node, the cluster, the file, the defaults."""
 
     node: Mapping[str, str]

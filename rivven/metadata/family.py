@@ -7,8 +7,9 @@ other families only through their public members, which it finds with `Image.of`
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol, TypeVar
+
+from msgspec import Struct
 
 from rivven.metadata.broker_values import BrokerValues
 from rivven.metadata.topic_names import TopicNameRule
@@ -17,8 +18,7 @@ Decided = tuple[tuple[Any, ...], Any]
 """The events that a command leads to, and its reply."""
 
 
-@dataclass(frozen=True, slots=True)
-class EventCodec:
+class EventCodec(Struct, frozen=True):
     """How one type of event is written in the journal.
 
     `kind` names it for ever; `key` says in a dump what the event is about; `members` and `build` are each

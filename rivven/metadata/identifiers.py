@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.errors import InvalidRequest
 from rivven.metadata.commands import InitialiseCluster, ReserveProducerIds
@@ -16,15 +17,13 @@ PRODUCER_IDS_PER_BLOCK_MAX = 100_000
 PRODUCER_ID_MAX = 2**63 - 1
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterInitialised:
+class ClusterInitialised(Struct, frozen=True):
     """The first event of a cluster. `cluster_id` is 22 characters of base64url, as Kafka's."""
 
     cluster_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class ProducerIdsReserved:
+class ProducerIdsReserved(Struct, frozen=True):
     """Producer ids below `next_id` may be in use and are never given out again."""
 
     next_id: int

@@ -9,8 +9,9 @@ from __future__ import annotations
 import ipaddress
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.metadata.family import EventCodec, Image
@@ -39,24 +40,21 @@ ENTITY_TYPES = frozenset(kind for kinds in KEYS_OF for kind in kinds)
 _WHOLE = frozenset({"producer_byte_rate", "consumer_byte_rate", "connection_creation_rate"})
 
 
-@dataclass(frozen=True, slots=True)
-class QuotasChanged:
+class QuotasChanged(Struct, frozen=True):
     """All quotas of one entity after a change; none when it has no more."""
 
     entity: QuotaEntity
     values: Mapping[str, float]
 
 
-@dataclass(frozen=True, slots=True)
-class QuotaAlteration:
+class QuotaAlteration(Struct, frozen=True):
     """Changes of one entity: `operations` are (key, value), a value of None removes the quota."""
 
     entity: QuotaEntity
     operations: tuple[tuple[str, float | None], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AlterQuotas:
+class AlterQuotas(Struct, frozen=True):
     """Change quotas. Reply: for each alteration a RivvenError or None; a refused one changes nothing."""
 
     alterations: tuple[QuotaAlteration, ...]

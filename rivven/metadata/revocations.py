@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, ClassVar, Protocol
+
+from msgspec import Struct
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
@@ -55,8 +56,7 @@ class Revocable(Protocol):
     def issued_at_ms(self) -> int | None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Revocation:
+class Revocation(Struct, frozen=True):
     """One entry. `value` is the fingerprint, the serial number (both hex in lower case), the ``jti`` or the
     subject; an empty `issuer` means any, which a subject may not. `issued_before_ms` belongs to subjects.
 
@@ -86,29 +86,25 @@ class Revocation:
         return f"{self.kind} {self.value}" + (f" of {self.issuer}" if self.issuer else "")
 
 
-@dataclass(frozen=True, slots=True)
-class Revoke:
+class Revoke(Struct, frozen=True):
     """Command: from now on the credential does not count. Its reply is the stored `Revocation`."""
 
     revocation: Revocation
 
 
-@dataclass(frozen=True, slots=True)
-class TakeBack:
+class TakeBack(Struct, frozen=True):
     """Command: forget an entry, by its id. Its reply is the entry."""
 
     id: str
 
 
-@dataclass(frozen=True, slots=True)
-class Revoked:
+class Revoked(Struct, frozen=True):
     """Event: an entry that now holds."""
 
     revocation: Revocation
 
 
-@dataclass(frozen=True, slots=True)
-class RevocationsForgotten:
+class RevocationsForgotten(Struct, frozen=True):
     """Event: entries that no longer hold."""
 
     ids: tuple[str, ...]

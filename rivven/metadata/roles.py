@@ -8,8 +8,9 @@ right.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of, parse_member
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -29,8 +30,7 @@ MEMBERS_PER_COMMAND_MAX = 1_000
 DESCRIPTION_LENGTH_MAX = 1_024
 
 
-@dataclass(frozen=True, slots=True)
-class DynamicRole:
+class DynamicRole(Struct, frozen=True):
     """A role of the metadata."""
 
     name: str
@@ -38,38 +38,33 @@ class DynamicRole:
     description: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class RolePut:
+class RolePut(Struct, frozen=True):
     """A role came to be or has become another."""
 
     role: DynamicRole
 
 
-@dataclass(frozen=True, slots=True)
-class RoleDeleted:
+class RoleDeleted(Struct, frozen=True):
     """A role ceased to be, and with it its bindings."""
 
     name: str
 
 
-@dataclass(frozen=True, slots=True)
-class RoleGranted:
+class RoleGranted(Struct, frozen=True):
     """Members (``User:alice``, ``Group:staff``) now have a role."""
 
     role: str
     members: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RoleRevoked:
+class RoleRevoked(Struct, frozen=True):
     """Members no longer have a role."""
 
     role: str
     members: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class PutRole:
+class PutRole(Struct, frozen=True):
     """Create a role, or change the one there is if `replace`. Reply: the `DynamicRole`.
 
     Refused with DUPLICATE_RESOURCE when it exists, INVALID_REQUEST for words that mean nothing.
@@ -79,15 +74,13 @@ class PutRole:
     replace: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteRole:
+class DeleteRole(Struct, frozen=True):
     """Delete a role and its bindings. Reply: the members that had it. RESOURCE_NOT_FOUND without one."""
 
     name: str
 
 
-@dataclass(frozen=True, slots=True)
-class GrantRole:
+class GrantRole(Struct, frozen=True):
     """Give members (``user:alice``, ``group:staff``) a role. Reply: those that did not have it yet.
 
     Whether the role exists is for the sender to know, who also sees the roles file.
@@ -97,8 +90,7 @@ class GrantRole:
     members: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class RevokeRole:
+class RevokeRole(Struct, frozen=True):
     """Take a role from members. Reply: those that had it."""
 
     role: str

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import Struct
+
 from rivven.metadata.family import EventCodec
 from rivven.protocol.scram import ScramMechanism, ScramVerifier, format_verifier, parse_verifier
 from rivven.types import Principal
@@ -32,8 +34,7 @@ class TokenSecret:
         return next((one for one in self.verifiers if one.mechanism is mechanism), None)
 
 
-@dataclass(frozen=True, slots=True)
-class TokenOrigin:
+class TokenOrigin(Struct, frozen=True):
     """The identity from outside a token was made under, as far as its revocation must recognise it.
 
     `kind` is jwt (`id` its ``jti``, then ``iss``, ``sub``, ``iat``) or certificate (`id` its SHA-256
@@ -48,8 +49,7 @@ class TokenOrigin:
     issued_at_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Token:
+class Token(Struct, frozen=True):
     """One API token. Times are wall clock milliseconds.
 
     `version` rises with each rotation; `previous` is the secret before the last one and counts as version - 1
@@ -100,22 +100,19 @@ class Token:
         return principal == self.owner or principal in self.renewers
 
 
-@dataclass(frozen=True, slots=True)
-class TokenStored:
+class TokenStored(Struct, frozen=True):
     """A token as it is now: issued, or changed in any way but its last use."""
 
     token: Token
 
 
-@dataclass(frozen=True, slots=True)
-class TokensUsed:
+class TokensUsed(Struct, frozen=True):
     """Last uses: (token id, time, address)."""
 
     uses: tuple[tuple[str, int, str], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class TokensForgotten:
+class TokensForgotten(Struct, frozen=True):
     """Tokens that ended long ago and are no longer listed."""
 
     token_ids: tuple[str, ...]

@@ -8,8 +8,10 @@ renewers (KIP-48). Error codes are Kafka's: 62 unknown, 63 neither owner nor ren
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
 from typing import Any, ClassVar
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
@@ -59,8 +61,7 @@ USES_MAX = 1_000
 Events = tuple[Any, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class IssueToken:
+class IssueToken(Struct, frozen=True):
     """Make a token that is valid for `validity_ms` and can be renewed up to `lifetime_ms` from now.
 
     Reply: the `Token`. Refused when the owner or the cluster has too many.
@@ -80,8 +81,7 @@ class IssueToken:
     origin: TokenOrigin | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class RenewToken:
+class RenewToken(Struct, frozen=True):
     """Move the expiry of the token with this digest to `period_ms` from now. Reply: the `Token`."""
 
     digest: bytes
@@ -89,8 +89,7 @@ class RenewToken:
     period_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class ExpireToken:
+class ExpireToken(Struct, frozen=True):
     """As `RenewToken`, for an earlier end; a negative period revokes it at once. Reply: the `Token`."""
 
     digest: bytes
@@ -98,22 +97,19 @@ class ExpireToken:
     period_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class RevokeToken:
+class RevokeToken(Struct, frozen=True):
     """End a token for good. Reply: the `Token`; one that has ended already stays as it is."""
 
     token_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class RevokeTokensOf:
+class RevokeTokensOf(Struct, frozen=True):
     """End every token that belongs to an owner (who is no more). Reply: how many."""
 
     owner: Principal
 
 
-@dataclass(frozen=True, slots=True)
-class RotateToken:
+class RotateToken(Struct, frozen=True):
     """Give a token a new secret; the old one works for `overlap_ms` more. Reply: the `Token`.
 
     An `origin` takes the place of the token's; None leaves it.
@@ -125,8 +121,7 @@ class RotateToken:
     origin: TokenOrigin | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class RecordTokenUses:
+class RecordTokenUses(Struct, frozen=True):
     """Note when tokens were last used: (token id, time, address). Reply: None."""
 
     uses: tuple[tuple[str, int, str], ...]

@@ -7,7 +7,8 @@ the same character.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 GROUP_TOPIC = "__consumer_offsets"
 """The internal topic that holds consumer groups and their offsets."""
@@ -36,8 +37,7 @@ def name_problem(name: str) -> str | None:
     return None
 
 
-@dataclass(frozen=True, slots=True)
-class TopicNameRule:
+class TopicNameRule(Struct, frozen=True):
     """What an operator demands of new topics' names beyond Kafka's rules; existing topics are not judged."""
 
     pattern: re.Pattern[str] | None = None

@@ -7,10 +7,12 @@ and its text names nothing that the client did not send.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, ClassVar
 from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.metadata.commands import (
@@ -40,8 +42,7 @@ NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""
 
 
-@dataclass(frozen=True, slots=True)
-class Topic:
+class Topic(Struct, frozen=True):
     """One topic. `version` changes whenever anything about it does; `configs` are its own settings only."""
 
     name: str
@@ -52,16 +53,14 @@ class Topic:
     version: int
 
 
-@dataclass(frozen=True, slots=True)
-class TopicsView:
+class TopicsView(Struct, frozen=True):
     """The topics of one moment: no later change shows in it."""
 
     topics: Mapping[str, Topic]
     topics_by_id: Mapping[UUID, Topic]
 
 
-@dataclass(frozen=True, slots=True)
-class TopicCreated:
+class TopicCreated(Struct, frozen=True):
     """A topic came to be; `configs` are its own settings, as text by Kafka name."""
 
     name: str
@@ -71,31 +70,27 @@ class TopicCreated:
     internal: bool
 
 
-@dataclass(frozen=True, slots=True)
-class TopicDeleted:
+class TopicDeleted(Struct, frozen=True):
     """A topic ceased to be; its id never returns."""
 
     topic_id: UUID
 
 
-@dataclass(frozen=True, slots=True)
-class PartitionsAdded:
+class PartitionsAdded(Struct, frozen=True):
     """A topic has grown to `partitions` in total."""
 
     topic_id: UUID
     partitions: int
 
 
-@dataclass(frozen=True, slots=True)
-class TopicConfigsChanged:
+class TopicConfigsChanged(Struct, frozen=True):
     """All settings a topic has of its own, after the change."""
 
     topic_id: UUID
     configs: Mapping[str, str]
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerConfigsChanged:
+class BrokerConfigsChanged(Struct, frozen=True):
     """All dynamic broker settings of one scope after the change; scope "" is the whole cluster, else a node
     id.
     """

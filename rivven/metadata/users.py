@@ -9,8 +9,9 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Any, ClassVar
+
+from msgspec import Struct
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
@@ -44,8 +45,7 @@ GROUP_CHARACTERS_MAX = 256
 """As user names: a group stands in rules, cache keys and logs."""
 
 
-@dataclass(frozen=True, slots=True)
-class UserSettings:
+class UserSettings(Struct, frozen=True):
     """The settings of one user; `groups` are sorted. A super user may do everything, whatever the rules."""
 
     enabled: bool = True
@@ -57,23 +57,20 @@ DEFAULTS = UserSettings()
 """What holds for a user nobody said anything about."""
 
 
-@dataclass(frozen=True, slots=True)
-class UserSettingsChanged:
+class UserSettingsChanged(Struct, frozen=True):
     """All settings of a user after the change."""
 
     user: str
     settings: UserSettings
 
 
-@dataclass(frozen=True, slots=True)
-class UserForgotten:
+class UserForgotten(Struct, frozen=True):
     """A user lost its last credential, and with it its settings."""
 
     user: str
 
 
-@dataclass(frozen=True, slots=True)
-class AlterUser:
+class AlterUser(Struct, frozen=True):
     """Enable or disable a user (None: as it is), add it to groups and take it out of groups, and make a super
     user one like others.
 
@@ -180,16 +177,14 @@ def check_group(name: str) -> None:
         raise InvalidRequest("a group's name is printable, has no space at its ends and is not *")
 
 
-@dataclass(frozen=True, slots=True)
-class ScramUpserted:
+class ScramUpserted(Struct, frozen=True):
     """A user got or changed the credential of one mechanism."""
 
     user: str
     verifier: ScramVerifier
 
 
-@dataclass(frozen=True, slots=True)
-class ScramDeleted:
+class ScramDeleted(Struct, frozen=True):
     """A user lost the credential of one mechanism."""
 
     user: str
@@ -400,8 +395,7 @@ def _unacceptable(message: str) -> RivvenError:
     return RivvenError(message, ErrorCode.UNACCEPTABLE_CREDENTIAL)
 
 
-@dataclass(frozen=True, slots=True)
-class DynamicUser:
+class DynamicUser(Struct, frozen=True):
     """A user of the metadata as a whole. `version` rises with every change of its credentials."""
 
     name: str

@@ -9,9 +9,10 @@ clients keep trusting the same CA. It must not be used outside development.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+
+from msgspec import Struct
 
 from rivven.security import pki
 from rivven.security.certificate import MalformedCertificate, certificates_in, validity
@@ -27,8 +28,7 @@ ADDRESSES = ("127.0.0.1", "::1")
 _PERMITTED_NETWORKS = ("127.0.0.0/8", "::1/128")
 
 
-@dataclass(frozen=True, slots=True)
-class DevPki:
+class DevPki(Struct, frozen=True):
     """Where the development certificates are; `made` says what this start had to make, for the log."""
 
     ca_path: Path

@@ -11,7 +11,6 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -20,6 +19,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec import Struct
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -59,8 +59,7 @@ class PkiError(ValueError):
     """A request that makes no certificate, or an authority that cannot sign: one line."""
 
 
-@dataclass(frozen=True, slots=True)
-class Authority:
+class Authority(Struct, frozen=True):
     """Who signs: `chain` begins with the signer's own certificate, `key` belongs to it."""
 
     chain: tuple[x509.Certificate, ...]
@@ -76,8 +75,7 @@ class Authority:
         return tuple(one for one in self.chain if one.subject != one.issuer)
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(Struct, frozen=True):
     """A certificate somebody wants: who it names, for what, and for how long from now."""
 
     subject: x509.Name

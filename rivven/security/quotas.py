@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from rivven.types import QuotaEntity
 
@@ -47,8 +48,7 @@ class RequestRate(NamedTuple):
     burst: float
 
 
-@dataclass(frozen=True, slots=True)
-class RequestRates:
+class RequestRates(Struct, frozen=True):
     """The configured limits on requests (``rate_limiting``, ``limits.rate_limit_per_ip``); None = none."""
 
     everybody: RequestRate | None = None

@@ -7,9 +7,10 @@ after each change. A session that fails the check is told to end.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from itertools import count
 from typing import Protocol
+
+from msgspec import Struct
 
 from rivven.security.authn.authenticator import Credential
 from rivven.security.authz.authorizer import Subject
@@ -56,8 +57,7 @@ class LiveSession(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
+class Refusal(Struct, frozen=True):
     """A login that failed; `subject` is who the session was before, at a re-authentication. `reason` is for
     the operator."""
 

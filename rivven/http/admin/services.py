@@ -6,8 +6,9 @@ Values and types only. A part of the broker that has routes adds one field.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
 
 from rivven.api.tokens import TokenService
 from rivven.audit.trail import AuditTrail
@@ -26,8 +27,7 @@ if TYPE_CHECKING:
     from rivven.security.keys.operations import KeyService, Signing
 
 
-@dataclass(frozen=True, slots=True)
-class ListenerView:
+class ListenerView(Struct, frozen=True):
     """One listener of the Kafka protocol: its real address, what it speaks, and how many are connected."""
 
     name: str
@@ -37,8 +37,7 @@ class ListenerView:
     connections: int
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerView:
+class BrokerView(Struct, frozen=True):
     """The broker as operators see it. `certificates` are the server's chains (DER) in force, by the
     configuration keys of their pairs."""
 
@@ -53,16 +52,14 @@ class BrokerView:
     certificates: Callable[[], Mapping[str, Sequence[bytes]]]
 
 
-@dataclass(frozen=True, slots=True)
-class AuditServices:
+class AuditServices(Struct, frozen=True):
     """The trail, and a search of the newest part of its file (None: there is no file)."""
 
     trail: AuditTrail
     search: Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None
 
 
-@dataclass(frozen=True, slots=True)
-class AdminServices:
+class AdminServices(Struct, frozen=True):
     """What rows are built with; each part's `routes` takes the fields it needs."""
 
     broker: BrokerView

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
+from msgspec import Struct
 
 from rivven.security.authn.authenticator import CERTIFICATE_MECHANISM, Authenticated, Credential, Rejected
 from rivven.security.authn.external_names import ExternalNames
@@ -25,8 +25,7 @@ from rivven.security.x509_names import distinguished_name
 from rivven.types import Principal
 
 
-@dataclass(frozen=True, slots=True)
-class ClientCertificate:
+class ClientCertificate(Struct, frozen=True):
     """The facts of one certificate. Names are RFC 2253 text, `serial` is hex without leading zeros,
     `fingerprint` the SHA-256 of the whole certificate in hex; times are wall-clock milliseconds."""
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from rivven.security.authn.authenticator import Credential
 
@@ -42,8 +43,7 @@ def normal_fingerprint(text: str) -> str:
     return plain
 
 
-@dataclass(frozen=True, slots=True)
-class DeniedCertificates:
+class DeniedCertificates(Struct, frozen=True):
     """The list, parsed."""
 
     fingerprints: frozenset[str] = frozenset()

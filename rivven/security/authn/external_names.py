@@ -6,8 +6,9 @@ of a local user, a super user or a local group, or if it has a special meaning i
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
+
+from msgspec import Struct
 
 from rivven.security.authn.jwt_format import shown
 from rivven.security.authn.users import Users
@@ -39,8 +40,7 @@ class LocalNames(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class OwnNames:
+class OwnNames(Struct, frozen=True):
     """Implements `LocalNames` over the users and the names of super users."""
 
     users: Users
@@ -56,8 +56,7 @@ class OwnNames:
         return name in self.users.known_groups()
 
 
-@dataclass(frozen=True, slots=True)
-class ExternalNames:
+class ExternalNames(Struct, frozen=True):
     """The one judgement about names from outside, for every external source."""
 
     local: LocalNames

@@ -7,13 +7,13 @@ depends on the issuers registers in `on_change`. It must not fetch, and knows no
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from rivven.security.authn.authenticator import Credential
 
 
-@dataclass(frozen=True, slots=True)
-class TrustedIssuer:
+class TrustedIssuer(Struct, frozen=True):
     """What is demanded of an issuer's tokens and what its names become; the keys of `auth.oidc.issuers`."""
 
     issuer: str

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 RULES_MAX = 64
 """Rules of one mapping: each is tried at each login until one matches."""
@@ -34,8 +35,7 @@ class RuleError(ValueError):
     """A rule that cannot be used, with the reason."""
 
 
-@dataclass(frozen=True, slots=True)
-class CertificateNames:
+class CertificateNames(Struct, frozen=True):
     """What a certificate says of its owner. `distinguished_name` is the subject as RFC 2253 text."""
 
     distinguished_name: str
@@ -44,23 +44,20 @@ class CertificateNames:
     uris: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Mapped:
+class Mapped(Struct, frozen=True):
     """The name a certificate gave, and what made it: a rule's text, or where the name stood."""
 
     name: str
     by: str
 
 
-@dataclass(frozen=True, slots=True)
-class Unmapped:
+class Unmapped(Struct, frozen=True):
     """Why a certificate gives no name."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class _Rule:
+class _Rule(Struct, frozen=True):
     text: str
     pattern: re.Pattern[str] | None
     replacement: tuple[str | int, ...] = ()

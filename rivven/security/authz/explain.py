@@ -7,8 +7,9 @@ to the observer: explaining is no use of a right.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Protocol
+
+from msgspec import Struct
 
 from rivven.actions import (
     ACTIONS,
@@ -51,8 +52,7 @@ class LocalUsers(Protocol):
     def groups_of(self, name: str) -> tuple[str, ...]: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Remedy:
+class Remedy(Struct, frozen=True):
     """One change that would allow what is denied; `command` makes it, empty where no command can."""
 
     kind: str
@@ -60,8 +60,7 @@ class Remedy:
     command: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Account:
+class Account(Struct, frozen=True):
     """The explanation of one operation. `denials` are all denials in the way, `remedies` only without any."""
 
     explanation: Explanation
@@ -69,8 +68,7 @@ class Account:
     remedies: tuple[Remedy, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Effect:
+class Effect(Struct, frozen=True):
     """One line of what somebody may or may not do."""
 
     verdict: Verdict

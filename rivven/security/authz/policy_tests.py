@@ -17,8 +17,9 @@ of them is.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from rivven.actions import ACTIONS, TYPE_WORDS, WordError, operations_for, parse_resource
 from rivven.config.strict_yaml import YamlProblem, parse_mapping
@@ -44,8 +45,7 @@ class TestsRefused(ValueError):
     __test__ = False  # pytest collects by name
 
 
-@dataclass(frozen=True, slots=True)
-class PolicyTest:
+class PolicyTest(Struct, frozen=True):
     """One test: every question must be allowed for `allowed`, some refused for not."""
 
     name: str
@@ -53,8 +53,7 @@ class PolicyTest:
     allowed: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Result:
+class Result(Struct, frozen=True):
     """What came of a test. `reason` is the decision's, or says what the test leaves open."""
 
     name: str

@@ -11,7 +11,8 @@ import asyncio
 import logging
 from collections import OrderedDict, deque
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from rivven.clock import Clock
 from rivven.security.authz.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject
@@ -36,8 +37,7 @@ _log = logging.getLogger("rivven.shadow")
 SAME, WOULD_DENY, WOULD_ALLOW, OUTDATED = "same", "would_deny", "would_allow", "outdated"
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(Struct, frozen=True):
     """One decision the candidate would take otherwise; `outcome` is would_deny or would_allow."""
 
     subject: Subject

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import dataclasses
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.metadata import revocations
@@ -59,7 +60,7 @@ def world() -> World:
         (Revocation(JWT_ID, "id-1"), JWT),
         (Revocation(JWT_ID, "id-1", "https://issuer"), JWT),
         (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1001), JWT),
-        (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1), replace(JWT, issued_at_ms=None)),
+        (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1), dataclasses.replace(JWT, issued_at_ms=None)),
     ],
 )
 def test_what_is_revoked_is_refused_and_can_be_taken_back(

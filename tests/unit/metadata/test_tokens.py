@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import dataclasses
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.metadata import tokens as t
@@ -221,7 +222,7 @@ def test_forgetting_leaves_no_trace_in_the_look_ups(machine: MetadataMachine) ->
 
 def test_secrets_do_not_show(machine: MetadataMachine) -> None:
     verifier = derive_verifier(ScramMechanism.SCRAM_SHA_256, "pw", b"saltsalt", 4096)
-    hidden = replace(secret(1), digest=b"DIGEST-DIGEST", verifiers=(verifier,))
+    hidden = dataclasses.replace(secret(1), digest=b"DIGEST-DIGEST", verifiers=(verifier,))
     token = replace(run(machine, issue("one")), secret=hidden)
     assert "DIGEST" not in repr(TokenStored(token))
     assert "saltsalt" not in repr(token)

@@ -1,11 +1,11 @@
 """What is hosted follows the committed metadata: created, grown, reconfigured, deleted, replaced."""
 
-import dataclasses
 import logging
 from collections.abc import Mapping
 from uuid import UUID, uuid4
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.config.broker_settings import topic_defaults
 from rivven.errors import ErrorCode, RivvenError
@@ -40,7 +40,7 @@ async def test_it_follows_the_image(plane: DataPlane) -> None:
     await plane.run(plane.replicas.sync_with(Image({"first": first, "second": second})))
     kept = plane.replicas.partition("second", 1)
     version = plane.replicas.version
-    grown = dataclasses.replace(second, partitions=3, version=2, configs={"retention.ms": "5"})
+    grown = replace(second, partitions=3, version=2, configs={"retention.ms": "5"})
     await plane.run(plane.replicas.sync_with(Image({"second": grown})))
     assert plane.replicas.partition("first", 0) is None
     assert plane.replicas.partition("second", 1) is kept
@@ -55,7 +55,7 @@ async def test_a_recreated_topic_starts_empty(plane: DataPlane) -> None:
     assert before is not None
     append(before, b"old")
     await plane.settle()
-    await plane.run(plane.replicas.sync_with(Image({"t": dataclasses.replace(old, topic_id=uuid4())})))
+    await plane.run(plane.replicas.sync_with(Image({"t": replace(old, topic_id=uuid4())})))
     after = plane.replicas.partition("t", 0)
     assert after is not None
     assert after is not before
@@ -73,9 +73,9 @@ async def test_new_defaults_reach_topics_that_do_not_override_them(plane: DataPl
 async def test_a_view_that_comes_late_takes_nothing_back(plane: DataPlane) -> None:
     """Or a topic that was switched off and on again could go on in plain."""
     first = await plane.topic("t")
-    newest = dataclasses.replace(first, partitions=2, version=3, configs={"retention.ms": "3"})
+    newest = replace(first, partitions=2, version=3, configs={"retention.ms": "3"})
     await plane.run(plane.replicas.ensure(newest))
-    late = dataclasses.replace(first, version=2, configs={"retention.ms": "2"})
+    late = replace(first, version=2, configs={"retention.ms": "2"})
     await plane.run(plane.replicas.ensure(late))
     await plane.run(plane.replicas.sync_with(Image({"t": late})))
     assert [one.log.config.retention_ms for one in plane.replicas.partitions_of("t")] == [3, 3]
@@ -151,7 +151,7 @@ async def test_a_topic_switched_on_is_prepared_before_its_logs_hear_of_it(
     plane, keys = keyed
     topic = await plane.topic("t")
     keys.asked.clear()
-    changed = dataclasses.replace(topic, version=2, configs={"encryption.enabled": "true"})
+    changed = replace(topic, version=2, configs={"encryption.enabled": "true"})
     await plane.run(plane.replicas.ensure(changed))
     assert keys.asked == [("prepare", {topic.topic_id: ""}), ("was hosted", topic.topic_id)]
 

@@ -7,16 +7,16 @@ Pure: values in, values out. It must not evaluate anything.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 Json = dict[str, Any]
 Uid = tuple[str, str]
 """An entity as (type, id)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Constraint:
+class Constraint(Struct, frozen=True):
     """What the scope asks of the principal or the resource; both None: anything."""
 
     kind: str | None = None
@@ -35,8 +35,7 @@ class Constraint:
         return self.uid is None or self.uid[0] == kind
 
 
-@dataclass(frozen=True, slots=True)
-class Mentions:
+class Mentions(Struct, frozen=True):
     """What the conditions of a policy speak about."""
 
     context: frozenset[str]

@@ -8,8 +8,9 @@ for itself.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass
 from typing import Literal
+
+from msgspec import Struct
 
 from rivven.security.authz.cedar.book import Policy, PolicyProblem
 from rivven.security.authz.cedar.vocabulary import ACTIONS, RESOURCES, USER
@@ -21,8 +22,7 @@ _CLUSTER = RESOURCES[ResourceType.CLUSTER]
 _EVERY_ACTION = {ACTIONS[operation] for operations in VALID_OPERATIONS.values() for operation in operations}
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
+class Finding(Struct, frozen=True):
     """One thing the linter has to say about a policy."""
 
     level: Literal["error", "warning"]
