@@ -83,11 +83,11 @@ async def sends(broker: Broker, topic: str, value: bytes, count: int) -> Measure
             for _ in range(count):
                 waiting.append(producer.send(topic, value))
                 if len(waiting) == WINDOW:
-                    for one in waiting[: WINDOW // 2]:
-                        await one
+                    for future in waiting[: WINDOW // 2]:
+                        await future
                     del waiting[: WINDOW // 2]
-            for one in waiting:
-                await one
+            for future in waiting:
+                await future
         return clock.measured
 
 
@@ -115,11 +115,11 @@ async def aiokafka_sends(broker: Broker, topic: str, value: bytes, count: int) -
             for _ in range(count):
                 waiting.append(await producer.send(topic, value))
                 if len(waiting) == WINDOW:
-                    for one in waiting[: WINDOW // 2]:
-                        await one
+                    for future in waiting[: WINDOW // 2]:
+                        await future
                     del waiting[: WINDOW // 2]
-            for one in waiting:
-                await one
+            for future in waiting:
+                await future
         return clock.measured
 
 

@@ -64,7 +64,7 @@ class TurnsBench:
 
     @staticmethod
     def _fewer(key: ApiKey, name: str, elements: int) -> Any:
-        return next(one[3] for one in wide_requests(elements) if one[:2] == (key, name))
+        return next(request[3] for request in wide_requests(elements) if request[:2] == (key, name))
 
     def _ask(
         self, case: str, tries: int, connection: Connection, key: ApiKey, version: int, request: Any

@@ -119,7 +119,9 @@ BUILT_IN_ROLES: Mapping[str, tuple[Permit, ...]] = {
 """Roles that exist without being defined; a role of the roles file with the same name replaces one."""
 
 
-_KAFKA_WORDS = {one.name.replace("_", ""): one for one in Operation if one > Operation.ALL}
+_KAFKA_WORDS = {
+    operation.name.replace("_", ""): operation for operation in Operation if operation > Operation.ALL
+}
 
 
 def operation_of(action: str) -> Operation | None:

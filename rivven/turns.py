@@ -31,7 +31,7 @@ T = TypeVar("T")
 _CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
 
 
-class Turns:
+class Scheduler:
     """Who does the next piece; belongs to one event loop."""
 
     def __init__(self, seconds: float = TURN_SECONDS) -> None:
@@ -106,7 +106,7 @@ class _PatientCollector:
 def this_turn() -> TimeSlice:
     """The piece that runs in this context."""
     turn = _CURRENT.get()
-    return turn if turn is not None else Turns().begin()
+    return turn if turn is not None else Scheduler().begin()
 
 
 class TimeSlice:
@@ -114,7 +114,7 @@ class TimeSlice:
 
     __slots__ = ("_began", "_busy_s", "_turns", "_until", "_whose", "pieces")
 
-    def __init__(self, turns: Turns, whose: Hashable) -> None:
+    def __init__(self, turns: Scheduler, whose: Hashable) -> None:
         self._turns = turns
         self._whose = whose
         self._busy_s = 0.0

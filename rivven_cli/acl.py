@@ -105,7 +105,7 @@ def list_(
         raise click.UsageError("--all-matching needs --resource.")
     filters = _filters(principal, resource, None)
     if all_matching:
-        filters = [{**one, "pattern": "match"} for one in filters]
+        filters = [{**acl_filter, "pattern": "match"} for acl_filter in filters]
     show_rows(output, [asdict(rule) for rule in list_rules(session.connection, filters)], _COLUMNS)
 
 
@@ -137,9 +137,13 @@ def remove(
 
     filters = _filters(principal, resource, pattern)
     if allow is not None:
-        filters = [{**one, "permission": "allow" if allow else "deny"} for one in filters]
+        filters = [{**acl_filter, "permission": "allow" if allow else "deny"} for acl_filter in filters]
     if actions:
-        filters = [{**one, "operation": name} for one in filters for name in _operation_names(actions, one)]
+        filters = [
+            {**acl_filter, "operation": name}
+            for acl_filter in filters
+            for name in _operation_names(actions, acl_filter)
+        ]
     found = list_rules(session.connection, filters)
     rows = [asdict(rule) for rule in found]
     if dry_run:
@@ -171,16 +175,18 @@ def _rules(
             if len(resources) > 1 and kind not in types_for(action):
                 continue  # "everything" means everything the action is for
             blank = Rule(principal, host, kind, name, how, "", permission)
-            rules.update((replace(blank, operation=one), None) for one in operations_for(action, kind))
+            rules.update(
+                (replace(blank, operation=operation), None) for operation in operations_for(action, kind)
+            )
     return list(rules)
 
 
 def _filters(principal: str | None, resource: str | None, pattern: str | None) -> list[dict[str, str]]:
-    one: dict[str, str] = {} if principal is None else {"principal": parse_principal(principal)}
+    of_principal: dict[str, str] = {} if principal is None else {"principal": parse_principal(principal)}
     if resource is None:
-        return [one]
+        return [of_principal]
     return [
-        {**one, "resource_type": kind, "resource": name, "pattern": how}
+        {**of_principal, "resource_type": kind, "resource": name, "pattern": how}
         for kind, name, how in parse_resource(resource, pattern)
     ]
 
@@ -190,6 +196,6 @@ def _operation_names(actions: tuple[str, ...], filters: dict[str, str]) -> list[
     names: dict[str, None] = {}
     for action in actions:
         kinds = [kind] if kind is not None else types_for(action)
-        for one in kinds:
-            names.update(dict.fromkeys(operations_for(action, one)))
+        for resource_kind in kinds:
+            names.update(dict.fromkeys(operations_for(action, resource_kind)))
     return list(names)

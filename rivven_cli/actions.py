@@ -36,7 +36,9 @@ def types_for(action: str) -> list[str]:
     operation = operation_of(action)
     if operation is not None:
         return [
-            kind for kind in RESOURCE_TYPES if any(operation in one.get(kind, ()) for one in ACTIONS.values())
+            kind
+            for kind in RESOURCE_TYPES
+            if any(operation in action.get(kind, ()) for action in ACTIONS.values())
         ]
     word = ALL if action.lower() == "all" else action.lower()
     if word not in ACTIONS:
@@ -66,7 +68,7 @@ def parse_resource(text: str, pattern: str | None = None) -> list[tuple[str, str
         found = [(TYPE_WORDS[kind], name, how.name.lower()) for kind, name, how in parse_words(text, pattern)]
     except WordError as error:
         raise click.UsageError(str(error)) from None
-    known = [one for one in found if one[0] in RESOURCE_TYPES]
+    known = [action for action in found if action[0] in RESOURCE_TYPES]
     if not known:
         raise click.UsageError(
             f"Access rules are about {', '.join(RESOURCE_TYPES)}; use a role for {text!r}."

@@ -117,12 +117,12 @@ def _print_explanation(answer: dict[str, Any]) -> None:
     for name in ("groups", "roles", "scope"):
         if answer[name]:
             click.echo(visible(f"  {name}: {', '.join(answer[name])}"))
-    for one in answer["operations"]:
-        word = "allowed" if one["allowed"] else "denied"
-        click.echo(visible(f"  {one['operation']}: {word}: {one['reason']}"))
-        for verdict in one["verdicts"]:
+    for operation in answer["operations"]:
+        word = "allowed" if operation["allowed"] else "denied"
+        click.echo(visible(f"  {operation['operation']}: {word}: {operation['reason']}"))
+        for verdict in operation["verdicts"]:
             click.echo(visible(f"    {verdict['engine']}: {verdict['verdict']}: {verdict['reason']}"))
-        for denial in one["denials"]:
+        for denial in operation["denials"]:
             click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
-        for remedy in one["remedies"]:
+        for remedy in operation["remedies"]:
             click.echo(visible(f"    would allow it: {remedy['command']}"))

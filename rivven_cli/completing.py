@@ -27,7 +27,7 @@ def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
         found = list_topics(_connection(ctx), internal=begun.startswith("_"))
     except (ClientFailed, ProfileError):
         return []
-    return [one.name for one in found if one.name.startswith(begun)]
+    return [item.name for item in found if item.name.startswith(begun)]
 
 
 def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -38,7 +38,7 @@ def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
         found = list_groups(_connection(ctx))
     except (ClientFailed, ProfileError):
         return []
-    return [one.group for one in found if one.group.startswith(begun)]
+    return [item.group for item in found if item.group.startswith(begun)]
 
 
 def profiles(_ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -50,7 +50,7 @@ def profiles(_ctx: click.Context, _parameter: click.Parameter, begun: str) -> li
         found = stored_profiles(profiles_path(os.environ))
     except ProfileError:
         return []
-    return [one.name for one in found if one.name.startswith(begun)]
+    return [item.name for item in found if item.name.startswith(begun)]
 
 
 def _connection(ctx: click.Context) -> Connection:

@@ -38,7 +38,10 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     loaded = load_config(file, dev)
     if not keys_only:
         _check_start(loaded)
-    facts = {"valid": True, "listeners": [f"{one.protocol}://{one.bind}" for one in loaded.listeners]}
+    facts = {
+        "valid": True,
+        "listeners": [f"{listener.protocol}://{listener.bind}" for listener in loaded.listeners],
+    }
     if loaded.insecure:
         facts["warning"] = "insecure: true - anybody who reaches a listener may do everything"
     show_one(output, facts)

@@ -60,7 +60,10 @@ def _servers(connection: Connection, report: Report) -> bool:
     """Whether one of the servers of the profile can be talked to."""
     usable = False
     for place in places(connection.profile.servers):
-        found = [report.add(one) for one in examine(place, connection.profile.settings, connection.timeout_s)]
+        found = [
+            report.add(finding)
+            for finding in examine(place, connection.profile.settings, connection.timeout_s)
+        ]
         usable = usable or found[-1].result != FAILED
     return usable
 
@@ -77,7 +80,7 @@ def _cluster(connection: Connection, report: Report) -> bool:
         return False
     if who:
         report.add(Finding("login", f"{who} with {mechanism}", found="accepted"))
-    brokers = {Place(one.host or "", one.port or 0) for one in metadata.brokers.values()}
+    brokers = {Place(broker.host or "", broker.port or 0) for broker in metadata.brokers.values()}
     text = f"{len(brokers)} broker{'s' if len(brokers) != 1 else ''}, {len(metadata.topics)} topics"
     report.add(Finding("metadata", "cluster", found=text))
     usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # says all that is wrong

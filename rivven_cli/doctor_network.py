@@ -38,7 +38,7 @@ class Place(NamedTuple):
 def places(servers: str) -> list[Place]:
     """What bootstrap.servers names."""
     found = []
-    for server in filter(None, (one.strip() for one in servers.split(","))):
+    for server in filter(None, (part.strip() for part in servers.split(","))):
         address = server.rpartition("://")[2]
         host, colon, port = address.rpartition(":")
         if not colon or address.endswith("]"):
@@ -56,7 +56,7 @@ def examine(place: Place, settings: Mapping[str, str], timeout_s: float) -> Iter
         cure = "check the name, /etc/hosts and the DNS servers of this machine"
         yield Finding("name", place.host, FAILED, reason, cure, Exit.UNREACHABLE)
         return
-    addresses = ", ".join(dict.fromkeys(str(one[4][0]) for one in found))
+    addresses = ", ".join(dict.fromkeys(str(entry[4][0]) for entry in found))
     yield Finding("name", place.host, found=addresses)
     began = time.monotonic()
     try:

@@ -48,6 +48,6 @@ class Report:
     def end(self) -> int:
         """Show the data, if it is that; returns the exit code of what failed first."""
         if self._output != "table":
-            rows = [asdict(one) for one in self._findings]
+            rows = [asdict(finding) for finding in self._findings]
             show_rows(self._output, [{key: row[key] for key in row if key != "code"} for row in rows], ())
-        return next((one.code for one in self._findings if one.result == FAILED), Exit.OK)
+        return next((finding.code for finding in self._findings if finding.result == FAILED), Exit.OK)

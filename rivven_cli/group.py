@@ -31,7 +31,7 @@ def list_(session: Session, output: str) -> None:
     """List groups."""
     from rivven_client.groups import list_groups
 
-    rows = [asdict(one) for one in list_groups(session.connection)]
+    rows = [asdict(group) for group in list_groups(session.connection)]
     show_rows(output, rows, ("group", "state", "kind"))
 
 
@@ -166,12 +166,12 @@ def _members(info: GroupInfo) -> list[dict[str, Any]]:
 def _offsets(info: GroupInfo) -> list[dict[str, Any]]:
     return [
         {
-            "topic": one.topic,
-            "partition": one.partition,
-            "committed": one.committed,
-            "end": one.end if one.end >= 0 else None,
-            "lag": one.lag,
-            "metadata": one.metadata,
+            "topic": offset.topic,
+            "partition": offset.partition,
+            "committed": offset.committed,
+            "end": offset.end if offset.end >= 0 else None,
+            "lag": offset.lag,
+            "metadata": offset.metadata,
         }
-        for one in info.offsets
+        for offset in info.offsets
     ]

@@ -24,7 +24,7 @@ def record_from_json(line: bytes, place: str, *, partition: int, keep_partition:
         raise click.UsageError(f"{place} is no record: it has neither value nor value_base64.")
     headers = found.get("headers") or []
     if not isinstance(headers, list) or not all(
-        isinstance(one, dict) and isinstance(one.get("name"), str) for one in headers
+        isinstance(header, dict) and isinstance(header.get("name"), str) for header in headers
     ):
         raise click.UsageError(f"{place}: headers must be a list of objects with a name and a value.")
     if keep_partition and "partition" in found:
@@ -35,7 +35,7 @@ def record_from_json(line: bytes, place: str, *, partition: int, keep_partition:
         _bytes(found, "key", place),
         partition=partition,
         timestamp=_whole(found, "timestamp_ms", place) if has_time else 0,
-        headers=[(one["name"], _bytes(one, "value", place)) for one in headers] or None,
+        headers=[(header["name"], _bytes(header, "value", place)) for header in headers] or None,
     )
 
 

@@ -110,7 +110,7 @@ def list_(session: Session, topics: bool, output: str) -> None:
     if output != "table":
         show_one(output, found)
         return
-    rows = [{**one, "name": one["name"] or "(default)"} for one in found["keys"]]
+    rows = [{**key, "name": key["name"] or "(default)"} for key in found["keys"]]
     show_rows(output, rows, _KEK_COLUMNS)
     click.echo()
     facts = {"provider": found["provider"], "on the newest": f"{found['newest_percent']:g} %"}
@@ -325,11 +325,11 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     if "completes" in fields:
         facts |= {"completes": fields["completes"], "completed at": fields["completed_at"]}
     facts |= {name.replace("_", " "): fields[name] for name in chosen}
-    facts["segments"] = sum(one["segment_count"] for one in fields["partitions"])
-    facts["bytes"] = sum(one["stored_bytes"] for one in fields["partitions"])
+    facts["segments"] = sum(partition["segment_count"] for partition in fields["partitions"])
+    facts["bytes"] = sum(partition["stored_bytes"] for partition in fields["partitions"])
     facts["keys destroyed"] = [
-        one["key_id"] if one["destroyed"] else f"{one['key_id']} (from {one['destroyed_from']})"
-        for one in fields["key_encryption_keys"]
+        key["key_id"] if key["destroyed"] else f"{key['key_id']} (from {key['destroyed_from']})"
+        for key in fields["key_encryption_keys"]
     ]
     show_one(output, facts)
     for number, limit in enumerate(fields["does_not_cover"]):
@@ -346,9 +346,9 @@ def export_public_key(session: Session, signing: str, key_id: str | None, output
     from rivven_client.admin import path
 
     found = session.admin.get(path("keys", "signing", signing))["items"]
-    chosen = [one for one in found if (one["key_id"] == key_id if key_id else one["current"])]
+    chosen = [item for item in found if (item["key_id"] == key_id if key_id else item["current"])]
     if not chosen:
-        known = ", ".join(one["key_id"] for one in found)
+        known = ", ".join(item["key_id"] for item in found)
         raise CommandFailed(f"no such key; there are: {known}", "", Exit.NOT_FOUND)
     if output == "table":
         click.echo(chosen[0]["pem"], nl=False)

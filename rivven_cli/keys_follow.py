@@ -36,8 +36,8 @@ def follow_reencryption(session: Session, topic: str, output: str) -> int:
 def _progress(session: Session, topic: str) -> dict[str, Any]:
     from rivven_client.admin import path
 
-    for one in session.admin.listing(path("keys", "reencryption")):
-        if one["topic"] == topic:
-            found: dict[str, Any] = one
+    for progress in session.admin.listing(path("keys", "reencryption")):
+        if progress["topic"] == topic:
+            found: dict[str, Any] = progress
             return found
     raise CommandFailed(f"{topic} is not being re-encrypted any more", "was it deleted?", Exit.NOT_FOUND)

@@ -51,8 +51,14 @@ def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) 
         raise CommandFailed(str(error), how_to_install("cedar")) from None
     except PoliciesRefused as refused:
         rows = [
-            {"level": "error", "id": one.id or None, "file": one.file, "line": one.line, "reason": one.reason}
-            for one in refused.problems
+            {
+                "level": "error",
+                "id": problem.id or None,
+                "file": problem.file,
+                "line": problem.line,
+                "reason": problem.reason,
+            }
+            for problem in refused.problems
         ]
     else:
         rows = [

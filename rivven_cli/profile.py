@@ -75,7 +75,7 @@ def create(
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
     path = _path()
-    if not replace and name in {one.name for one in stored_profiles(path)}:
+    if not replace and name in {profile.name for profile in stored_profiles(path)}:
         raise CommandFailed(f"there is a profile {name} already", "replace it with --replace", Exit.EXISTS)
     given = {
         "bootstrap.servers": servers or session.servers,
@@ -110,7 +110,7 @@ def use_(name: str, output: str) -> None:
     from rivven_client.stored_profiles import choose_default, stored_profiles
 
     path = _path()
-    known = [one.name for one in stored_profiles(path)]
+    known = [profile.name for profile in stored_profiles(path)]
     if name not in known:
         there = f"there are: {', '.join(known)}" if known else "make one with `rivven profile create`"
         raise CommandFailed(f"there is no profile {name}", there, Exit.NOT_FOUND)
@@ -126,14 +126,14 @@ def list_(output: str) -> None:
 
     rows = [
         {
-            "name": one.name,
-            "default": one.default,
-            "servers": one.settings.get("bootstrap.servers"),
-            "user": one.settings.get("sasl.username"),
-            "protocol": one.settings.get("security.protocol", "PLAINTEXT"),
-            "admin_url": one.settings.get("admin.url"),
+            "name": profile.name,
+            "default": profile.default,
+            "servers": profile.settings.get("bootstrap.servers"),
+            "user": profile.settings.get("sasl.username"),
+            "protocol": profile.settings.get("security.protocol", "PLAINTEXT"),
+            "admin_url": profile.settings.get("admin.url"),
         }
-        for one in stored_profiles(_path())
+        for profile in stored_profiles(_path())
     ]
     show_rows(output, rows, ("name", "default", "servers", "user", "protocol"))
 

@@ -61,9 +61,9 @@ def list_(session: Session, output: str) -> None:
     from rivven_client.admin import path
 
     rows = [
-        {"entity": one["key"], "quota": name, "value": value}
-        for one in session.admin.listing(path("quotas"))
-        for name, value in one["values"].items()
+        {"entity": quota["key"], "quota": name, "value": value}
+        for quota in session.admin.listing(path("quotas"))
+        for name, value in quota["values"].items()
     ]
     show_rows(output, rows, ("entity", "quota", "value"))
 

@@ -59,8 +59,8 @@ def list_(session: Session, output: str) -> None:
     from rivven_client.admin import path
 
     rows = [
-        {**one, "permissions": [_text(permission) for permission in one["permissions"]]}
-        for one in session.admin.listing(path("roles"))
+        {**role, "permissions": [_text(permission) for permission in role["permissions"]]}
+        for role in session.admin.listing(path("roles"))
     ]
     show_rows(output, rows, ("name", "source", "permissions", "description"))
 
@@ -74,7 +74,7 @@ def describe(session: Session, name: str, output: str) -> None:
     from rivven_client.admin import path
 
     found = session.admin.get(path("roles", name))
-    members = [one["member"] for one in session.admin.listing(path("roles", name, "members"))]
+    members = [member["member"] for member in session.admin.listing(path("roles", name, "members"))]
     permissions = [_text(permission) for permission in found["permissions"]]
     show_one(output, {**found, "permissions": permissions, "members": members})
 
@@ -93,7 +93,7 @@ def delete(session: Session, name: str, yes: bool, dry_run: bool, output: str) -
         source = session.admin.get(path("roles", name))["source"]
         if source != "metadata":
             raise CommandFailed(f"role {name} is {source}: no command deletes it", "", Exit.EXISTS)
-        members = [one["member"] for one in session.admin.listing(path("roles", name, "members"))]
+        members = [member["member"] for member in session.admin.listing(path("roles", name, "members"))]
         facts = {"role": name, "members": members}
         done(output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts)
         return
@@ -125,9 +125,9 @@ def revoke(session: Session, name: str, members: tuple[str, ...], output: str) -
     from rivven_client.admin import path
 
     changed = [
-        one
+        binding
         for member in members
-        for one in session.admin.delete(path("roles", name, "members", member))["changed"]
+        for binding in session.admin.delete(path("roles", name, "members", member))["changed"]
     ]
     done(output, f"revoked {name} from {', '.join(changed)}", {"revoked": changed})
 

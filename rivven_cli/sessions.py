@@ -29,9 +29,9 @@ def list_(session: Session, principal: str | None, output: str) -> None:
 
     wanted = None if principal is None else _principal(principal)
     rows = [
-        _row(one)
-        for one in session.admin.listing(path("sessions"))
-        if wanted is None or one["principal"] == wanted
+        _row(live)
+        for live in session.admin.listing(path("sessions"))
+        if wanted is None or live["principal"] == wanted
     ]
     show_rows(output, sorted(rows, key=lambda row: int(row["id"])), _COLUMNS)
 
@@ -56,17 +56,17 @@ def kill(
     chosen = list(ids)
     if principal is not None:
         name = _principal(principal)
-        chosen = [one["id"] for one in session.admin.listing(path("sessions")) if one["principal"] == name]
+        chosen = [live["id"] for live in session.admin.listing(path("sessions")) if live["principal"] == name]
         if not chosen:
             raise CommandFailed(f"{name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
-        rows = [_row(one) for one in session.admin.listing(path("sessions")) if one["id"] in chosen]
+        rows = [_row(live) for live in session.admin.listing(path("sessions")) if live["id"] in chosen]
         show_rows(output, rows, _COLUMNS)
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
-    for one in chosen:
+    for live in chosen:
         try:
-            session.admin.delete(path("sessions", one))
+            session.admin.delete(path("sessions", live))
         except ClientFailed as failure:
             # Of several sessions some may have ended by themselves meanwhile: that was the aim.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
@@ -74,8 +74,8 @@ def kill(
     done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
 
 
-def _row(one: dict[str, Any]) -> dict[str, Any]:
-    return {**one, "connected": _time(one["connected_at_ms"]), "expires": _time(one["expires_at_ms"])}
+def _row(live: dict[str, Any]) -> dict[str, Any]:
+    return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
 
 
 def _principal(text: str) -> str:

@@ -316,10 +316,10 @@ def _kept(
     except CertificateFileError as error:
         raise CommandFailed(str(error), "", Exit.CONFIG) from None
     others, number, entries = [], 0, []
-    for one in found:
-        if one.issuer != authority.certificate.subject:
-            others.append(one)
-        elif not one.is_signature_valid(authority.key.public_key()):
+    for crl in found:
+        if crl.issuer != authority.certificate.subject:
+            others.append(crl)
+        elif not crl.is_signature_valid(authority.key.public_key()):
             name = authority.certificate.subject.rfc4514_string()
             raise CommandFailed(
                 f"{path}: its list was signed with another key of {name}",
@@ -327,9 +327,9 @@ def _kept(
                 Exit.CONFIG,
             )
         else:
-            entries += list(one)
+            entries += list(crl)
             try:
-                number = one.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+                number = crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
             except x509.ExtensionNotFound:
                 number = 0
     return others, number, entries
@@ -355,7 +355,7 @@ def _reason(word: str | None) -> x509.ReasonFlags | None:
 
 def _list_pem(*lists: x509.CertificateRevocationList) -> bytes:
 
-    return b"".join(one.public_bytes(Encoding.PEM) for one in lists)
+    return b"".join(crl.public_bytes(Encoding.PEM) for crl in lists)
 
 
 def _refuse_existing(paths: tuple[Path, ...], force: bool) -> None:

@@ -44,8 +44,8 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
     shown: list[dict[str, object]] = []
     for file in files:
         try:
-            found = [certificate_row(one) for one in certificate_facts(file)]
-            found += [_list_row(one) for one in revocation_list_facts(file)]
+            found = [certificate_row(fact) for fact in certificate_facts(file)]
+            found += [_list_row(fact) for fact in revocation_list_facts(file)]
         except CertificateFileError as error:
             raise CommandFailed(str(error), "", Exit.CONFIG) from None
         if not found:
@@ -88,16 +88,16 @@ def expiry(files: tuple[Path, ...], within: str, output: str) -> int:
             raise CommandFailed(str(error), "", Exit.CONFIG) from None
         if not found:
             raise CommandFailed(f"{file}: holds no PEM certificate", "", Exit.CONFIG)
-        for one in found:
-            left = one.dates.days_left(now)
+        for finding in found:
+            left = finding.dates.days_left(now)
             rows.append(
                 {
                     "file": str(file),
-                    "place": one.dates.place + 1,
-                    "subject": one.subject,
-                    "not_after": stamp(one.dates.not_after),
+                    "place": finding.dates.place + 1,
+                    "subject": finding.subject,
+                    "not_after": stamp(finding.dates.not_after),
                     "days_left": math.floor(left),
-                    "state": _state(one.dates.not_before > now, left, warn_days),
+                    "state": _state(finding.dates.not_before > now, left, warn_days),
                 }
             )
     rows.sort(key=lambda row: str(row["not_after"]))
@@ -135,10 +135,11 @@ def verify_config(file: Path, trust: Path | None, within: str, output: str) -> i
     except CertificateFileError as error:
         raise CommandFailed(f"--ca: {error}", "", Exit.CONFIG) from None
     rows = [
-        {"key": one.key, "file": str(one.path), "verdict": one.verdict, "finding": one.text} for one in found
+        {"key": finding.key, "file": str(finding.path), "verdict": finding.verdict, "finding": finding.text}
+        for finding in found
     ]
     show_rows(output, rows, ("verdict", "key", "file", "finding"))
-    return Exit.CONFIG if any(one.verdict == PROBLEM for one in found) else Exit.OK
+    return Exit.CONFIG if any(finding.verdict == PROBLEM for finding in found) else Exit.OK
 
 
 def days(text: str, option: str) -> float:

@@ -67,7 +67,7 @@ def list_(session: Session, owner: str | None, all_: bool, output: str) -> None:
     """List the tokens you may see."""
     query = {"owner": _principal(owner)} if owner is not None else None
     found = session.admin.listing("/v1/tokens", query)
-    rows = [_row(one) for one in found if all_ or one["state"] == "active"]
+    rows = [_row(token) for token in found if all_ or token["state"] == "active"]
     show_rows(output, sorted(rows, key=lambda row: (row["owner"], row["name"])), _COLUMNS)
 
 
@@ -109,11 +109,11 @@ def rotate(session: Session, token_: str, overlap: str, output: str) -> None:
 def _find(session: Session, wanted: str) -> dict[str, Any]:
     """The one active token of this id or name; raises CommandFailed."""
     found = [
-        one
-        for one in session.admin.listing("/v1/tokens")
-        if one["state"] == "active" and wanted in (one["id"], one["name"])
+        token
+        for token in session.admin.listing("/v1/tokens")
+        if token["state"] == "active" and wanted in (token["id"], token["name"])
     ]
-    by_id = [one for one in found if one["id"] == wanted]
+    by_id = [token for token in found if token["id"] == wanted]
     found = by_id or found
     if not found:
         raise CommandFailed(
@@ -123,7 +123,7 @@ def _find(session: Session, wanted: str) -> dict[str, Any]:
         )
     if len(found) > 1:
         raise CommandFailed(
-            f"{len(found)} tokens are called {wanted!r}: {', '.join(one['id'] for one in found)}",
+            f"{len(found)} tokens are called {wanted!r}: {', '.join(token['id'] for token in found)}",
             "name one by its id",
             Exit.USAGE,
         )

@@ -68,13 +68,13 @@ def _views(session: Session, interval: float, count: int | None, internal: bool)
         if _asked_to_end(interval):
             return
         now = look(session.connection, internal=internal)
-        topics = [asdict(one) for one in topic_rates(before, now)]
+        topics = [asdict(rate) for rate in topic_rates(before, now)]
         view: dict[str, Any] = {
             "cluster_id": now.cluster_id,
             "brokers": now.brokers,
-            "records_per_s": sum(one["records_per_s"] for one in topics),
+            "records_per_s": sum(topic["records_per_s"] for topic in topics),
             "topics": topics,
-            "groups": [asdict(one) for one in group_rates(before, now)],
+            "groups": [asdict(rate) for rate in group_rates(before, now)],
         }
         yield view | _connections(session)
         before, shown = now, shown + 1
@@ -86,8 +86,8 @@ def _connections(session: Session) -> dict[str, Any]:
 
     try:
         found = Counter(
-            (one["principal"], one["client_id"] or "", one["address"])
-            for one in session.admin.listing(path("sessions"))
+            (live["principal"], live["client_id"] or "", live["address"])
+            for live in session.admin.listing(path("sessions"))
         )
     except ClientFailed as failure:
         return {"connections": None, "connections_unknown": failure.reason}

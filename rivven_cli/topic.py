@@ -67,7 +67,7 @@ def list_(session: Session, internal: bool, output: str) -> None:
     from rivven_client.topics import list_topics
 
     found = list_topics(session.connection, internal=internal)
-    show_rows(output, [asdict(one) for one in found], ("name", "partitions", "replicas"))
+    show_rows(output, [asdict(topic) for topic in found], ("name", "partitions", "replicas"))
 
 
 @topic.command("describe")
@@ -122,7 +122,7 @@ def alter(
     if dry_run:
         from rivven_client import trials
 
-        rows = [asdict(one) for one in trials.alter_topic(session.connection, name, changes, removed)]
+        rows = [asdict(change) for change in trials.alter_topic(session.connection, name, changes, removed)]
         show_rows(output, rows, ("setting", "before", "after"))
         return
     alter_topic(session.connection, name, changes, removed)
@@ -143,7 +143,10 @@ def delete(session: Session, names: tuple[str, ...], yes: bool, dry_run: bool, o
         from rivven_client import trials
 
         found = {name: trials.delete_topic(session.connection, name) for name in names}
-        rows = [{"topic": name, "partitions": one[0], "records": one[1]} for name, one in found.items()]
+        rows = [
+            {"topic": name, "partitions": setting[0], "records": setting[1]}
+            for name, setting in found.items()
+        ]
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
     confirm(f"Delete {', '.join(names)} with all records?", yes)

@@ -116,11 +116,11 @@ def list_(session: Session, output: str) -> None:
 
     rows = [
         {
-            "user": one.user,
-            "mechanisms": [name for name, _ in one.mechanisms],
-            "iterations": dict(one.mechanisms),
+            "user": user.user,
+            "mechanisms": [name for name, _ in user.mechanisms],
+            "iterations": dict(user.mechanisms),
         }
-        for one in list_users(session.connection)
+        for user in list_users(session.connection)
     ]
     show_rows(output, rows, ("user", "mechanisms"))
 
@@ -243,7 +243,7 @@ def _check_admin_api(session: Session) -> None:
 def _exists(session: Session, name: str) -> bool:
     from rivven_client.security import list_users
 
-    return any(one.user == name for one in list_users(session.connection))
+    return any(user.user == name for user in list_users(session.connection))
 
 
 def _alter(session: Session, name: str, change: dict[str, Any]) -> dict[str, Any]:

@@ -144,7 +144,7 @@ class AdminApi:
             return content
         problem = content if isinstance(content, dict) else {}
         reason = problem.get("detail") or problem.get("title") or f"status {status}"
-        wrong = [f"{one.get('field')}: {one.get('reason')}" for one in problem.get("fields") or ()]
+        wrong = [f"{field.get('field')}: {field.get('reason')}" for field in problem.get("fields") or ()]
         kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
         if status == 409 and problem.get("error") == _BUSY_ERROR:
             kind = FailureKind.BUSY

@@ -69,7 +69,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
     for error in listed.errors:
         raise ClientFailed(str(error))
     return sorted(
-        (GroupSummary(one.group_id, _name(one.state), _name(one.type)) for one in listed.valid),
+        (GroupSummary(group.group_id, _name(group.state), _name(group.type)) for group in listed.valid),
         key=lambda summary: summary.group,
     )
 

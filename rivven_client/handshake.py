@@ -47,12 +47,12 @@ def shake_hands(host: str, port: int, context: ssl.SSLContext, timeout_s: float)
         shown: dict[str, Any] = encrypted.getpeercert() or {}
         version = encrypted.version() or "TLS"
     signers: list[dict[str, Any]] = [
-        one for one in context.get_ca_certs() if one["subject"] == shown["issuer"]
+        cert for cert in context.get_ca_certs() if cert["subject"] == shown["issuer"]
     ]
     return Shown(
         version,
-        max(_time(one["notBefore"]) for one in (shown, *signers)),
-        min(_time(one["notAfter"]) for one in (shown, *signers)),
+        max(_time(certificate["notBefore"]) for certificate in (shown, *signers)),
+        min(_time(certificate["notAfter"]) for certificate in (shown, *signers)),
     )
 
 

@@ -94,7 +94,7 @@ def fetch(connection: Connection, topic: str, *, count: int, progress: Progress)
     busy, began = time.process_time(), time.perf_counter()
     parts = [_read(connection, topic, count, progress) for _ in range(PARTS)]
     cores = (time.process_time() - busy) / (time.perf_counter() - began)
-    return Throughput(tuple(one[0] for one in parts), tuple(one[1] for one in parts), cores)
+    return Throughput(tuple(part[0] for part in parts), tuple(part[1] for part in parts), cores)
 
 
 def latency(

@@ -78,7 +78,7 @@ def topic_rates(before: Look, now: Look) -> list[TopicRate]:
         TopicRate(name, len(places), _rate(before, now, before.ends, now.ends, places), _sum(now, places))
         for name, places in topics.items()
     ]
-    return sorted(found, key=lambda one: (-one.records_per_s, one.topic))
+    return sorted(found, key=lambda row: (-row.records_per_s, row.topic))
 
 
 def group_rates(before: Look, now: Look) -> list[GroupRate]:
@@ -89,7 +89,7 @@ def group_rates(before: Look, now: Look) -> list[GroupRate]:
         lag = sum(max(0, now.ends[place] - at) for place, at in group.committed.items() if place in now.ends)
         rate = _rate(before, now, earlier, group.committed, list(group.committed))
         found.append(GroupRate(name, group.state, group.members, rate, lag))
-    return sorted(found, key=lambda one: (-one.lag, one.group))
+    return sorted(found, key=lambda row: (-row.lag, row.group))
 
 
 def _rate(
@@ -130,7 +130,7 @@ def _groups(connection: Connection) -> dict[str, GroupLook]:
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     admin = connection.admin()
-    names = [one.group_id for one in connection.result(admin.list_consumer_groups()).valid]
+    names = [group.group_id for group in connection.result(admin.list_consumer_groups()).valid]
     if not names:
         return {}
     described = admin.describe_consumer_groups(names)

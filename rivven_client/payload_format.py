@@ -75,7 +75,7 @@ class KeyHeader:
             version = content["version"]
             names = [content[name] for name in ("key_id", "provider", "kek", "wrapped")]
             fields = content.get("fields", [])
-            if not isinstance(fields, list) or not all(isinstance(one, str) for one in (*names, *fields)):
+            if not isinstance(fields, list) or not all(isinstance(part, str) for part in (*names, *fields)):
                 raise TypeError
             key_id, provider, kek, wrapped = names
             found = cls(key_id, WrappedKey(provider, kek, b64decode(wrapped, validate=True)), tuple(fields))

@@ -215,7 +215,7 @@ class Reading:
             else:
                 message.set_value(opened)
                 headers: Any = message.headers() or ()
-                message.set_headers([one for one in headers if one[0] != HEADER])
+                message.set_headers([header for header in headers if header[0] != HEADER])
 
     def _consumed(self, wait_s: float) -> list[Message]:
         """What there is, or else what comes next."""

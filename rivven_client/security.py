@@ -51,15 +51,15 @@ def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> lis
     """The rules that match any of the filters (keys as the fields of Rule, each optional)."""
     _require_describe(connection)
     found: set[Rule] = set()
-    for one in filters:
-        found.update(map(_rule, connection.result(connection.admin().describe_acls(_filter(one)))))
+    for acl_filter in filters:
+        found.update(map(_rule, connection.result(connection.admin().describe_acls(_filter(acl_filter)))))
     return sorted(found, key=_order)
 
 
 def delete_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> list[Rule]:
     """Remove the rules that match any of the filters and return them."""
     removed: set[Rule] = set()
-    for future in connection.admin().delete_acls([_filter(one) for one in filters]).values():
+    for future in connection.admin().delete_acls([_filter(acl_filter) for acl_filter in filters]).values():
         removed.update(map(_rule, connection.result(future)))
     return sorted(removed, key=_order)
 
@@ -91,9 +91,12 @@ def list_users(connection: Connection) -> list[UserInfo]:
     return [
         UserInfo(
             user,
-            tuple((_mechanism_name(info.mechanism), info.iterations) for info in one.scram_credential_infos),
+            tuple(
+                (_mechanism_name(info.mechanism), info.iterations)
+                for info in description.scram_credential_infos
+            ),
         )
-        for user, one in sorted(described.items())
+        for user, description in sorted(described.items())
     ]
 
 

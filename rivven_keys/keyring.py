@@ -156,7 +156,7 @@ def split_sealed(payload: bytes) -> tuple[PassphraseCosts, bytes, bytes]:
         raise KeyringUnreadable(f"{len(payload)} bytes are fewer than {least}")
     costs = PassphraseCosts(*_costs.unpack_from(payload))
     given = (costs.passes, costs.memory_kib, costs.lanes)
-    if min(given) < 1 or any(one > most for one, most in zip(given, _COSTS_MAX, strict=True)):
+    if min(given) < 1 or any(cost > most for cost, most in zip(given, _COSTS_MAX, strict=True)):
         raise KeyringUnreadable("asks for more work than any keyring is made with")
     sealed_at = _costs.size + NONCE_BYTES
     return costs, payload[_costs.size : sealed_at], payload[sealed_at:]

@@ -301,7 +301,7 @@ def renewal_delay(lease_seconds: float) -> float:
 
 def _refusal(what: str, error: exceptions.VaultError) -> KeyProviderError:
     """What an error status means to us."""
-    words = tuple(str(one) for one in error.errors or ())
+    words = tuple(str(message) for message in error.errors or ())
     if isinstance(error, exceptions.Forbidden | exceptions.Unauthorized):
         return _Denied(f"{what}: permission denied")
     if isinstance(error, exceptions.InvalidRequest):

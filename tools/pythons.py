@@ -40,13 +40,13 @@ def find(version: tuple[int, int]) -> str | None:
     found = [] if on_path is None else [on_path]
     for pattern in ELSEWHERE:
         found += sorted(glob.glob(os.path.expanduser(pattern % version)), reverse=True)
-    return next((one for one in found if is_usable(one, version)), None)
+    return next((path for path in found if is_usable(path, version)), None)
 
 
 def tests() -> list[str]:
     """The files with tests of TLS, of every kind there is."""
     found = glob.glob("tests/**/test_*.py", root_dir=ROOT, recursive=True)
-    return sorted(one for one in found if any(word in os.path.basename(one) for word in ABOUT))
+    return sorted(path for path in found if any(word in os.path.basename(path) for word in ABOUT))
 
 
 def main() -> int:

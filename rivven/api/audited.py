@@ -67,7 +67,7 @@ class Audited:
             changes += found[: CHANGES_MAX - len(changes)]
             count += len(found)
             yield
-        events = [self._event(context, one.resource, INTENT, "", one.details) for one in changes]
+        events = [self._event(context, change.resource, INTENT, "", change.details) for change in changes]
         return [*events, *self._rest(context, count, INTENT)]
 
     def results(
@@ -82,8 +82,10 @@ class Audited:
             count += len(found)
             yield
         events = [
-            self._event(context, one.resource, FAILURE if one.code else SUCCESS, _reason(one.code), {})
-            for one in outcomes
+            self._event(
+                context, outcome.resource, FAILURE if outcome.code else SUCCESS, _reason(outcome.code), {}
+            )
+            for outcome in outcomes
         ]
         return [*events, *self._rest(context, count, "unknown")]
 
@@ -92,7 +94,7 @@ class Audited:
         (part,) = next(abreast(request, size=CHANGES_MAX))
         changes = self.changes(part, context.api_version)[:CHANGES_MAX]
         reason = "the connection closed before the answer"
-        return [self._event(context, one.resource, "unknown", reason, {}) for one in changes]
+        return [self._event(context, change.resource, "unknown", reason, {}) for change in changes]
 
     def _rest(self, context: RequestContext, count: int, result: str) -> list[AuditEvent]:
         if count <= CHANGES_MAX:
@@ -164,8 +166,8 @@ def _topic(name: str | None, topic_id: Any = None) -> str:
 def _shown(items: Sequence[Any], text: Callable[[Any], str]) -> list[str]:
     """Texts of as many items as an event has room for."""
     if len(items) <= LIST_ITEMS_MAX:
-        return [text(one) for one in items]
-    shown = [text(one) for one in items[: LIST_ITEMS_MAX - 1]]
+        return [text(item) for item in items]
+    shown = [text(item) for item in items[: LIST_ITEMS_MAX - 1]]
     return [*shown, f"and {len(items) - len(shown)} more"]
 
 
@@ -199,12 +201,12 @@ def _each(
 def _deleted(request: Any, version: int) -> list[Change]:
     if version < 6:
         return [Change(_topic(name)) for name in request.topic_names]
-    return [Change(_topic(one.name, one.topic_id)) for one in request.topics]
+    return [Change(_topic(topic.name, topic.topic_id)) for topic in request.topics]
 
 
 def _worst(entries: Sequence[Any]) -> int:
     """The first error of a list; several partitions are one change of one topic."""
-    return next((int(one.error_code) for one in entries if one.error_code), 0)
+    return next((int(entry.error_code) for entry in entries if entry.error_code), 0)
 
 
 CREATE_TOPICS = _each(
@@ -218,7 +220,7 @@ DELETE_TOPICS = Audited(
     "delete",
     _deleted,
     lambda _request, response, _version: [
-        Outcome(_topic(one.name, one.topic_id), int(one.error_code)) for one in response.responses
+        Outcome(_topic(result.name, result.topic_id), int(result.error_code)) for result in response.responses
     ],
 )
 CREATE_PARTITIONS = _each(
@@ -247,17 +249,17 @@ def _configured(kind: int, name: str) -> str:
 def _configs(request: Any, _version: int) -> list[Change]:
     return [
         Change(
-            _configured(one.resource_type, one.resource_name),
-            {"configs": [config.name for config in one.configs]},
+            _configured(resource.resource_type, resource.resource_name),
+            {"configs": [config.name for config in resource.configs]},
         )
-        for one in request.resources
+        for resource in request.resources
     ]
 
 
 def _configs_outcomes(_request: Any, response: Any, _version: int) -> list[Outcome]:
     return [
-        Outcome(_configured(one.resource_type, one.resource_name), int(one.error_code))
-        for one in response.responses
+        Outcome(_configured(result.resource_type, result.resource_name), int(result.error_code))
+        for result in response.responses
     ]
 
 
@@ -284,60 +286,60 @@ def _rule(kind: int, name: str | None) -> str:
 def _new_rules(request: Any, _version: int) -> list[Change]:
     return [
         Change(
-            _rule(one.resource_type, one.resource_name),
+            _rule(creation.resource_type, creation.resource_name),
             {
-                "pattern": _word(PatternType, one.resource_pattern_type),
-                "rule_principal": one.principal,
-                "host": one.host,
-                "operation": _word(Operation, one.operation),
-                "permission": _word(Permission, one.permission_type),
+                "pattern": _word(PatternType, creation.resource_pattern_type),
+                "rule_principal": creation.principal,
+                "host": creation.host,
+                "operation": _word(Operation, creation.operation),
+                "permission": _word(Permission, creation.permission_type),
             },
         )
-        for one in request.creations
+        for creation in request.creations
     ]
 
 
 def _rule_filters(request: Any, _version: int) -> list[Change]:
     return [
         Change(
-            _rule(one.resource_type_filter, one.resource_name_filter),
+            _rule(acl_filter.resource_type_filter, acl_filter.resource_name_filter),
             {
-                "pattern": _word(PatternType, one.pattern_type_filter),
-                "rule_principal": one.principal_filter,
-                "host": one.host_filter,
-                "operation": _word(Operation, one.operation),
-                "permission": _word(Permission, one.permission_type),
+                "pattern": _word(PatternType, acl_filter.pattern_type_filter),
+                "rule_principal": acl_filter.principal_filter,
+                "host": acl_filter.host_filter,
+                "operation": _word(Operation, acl_filter.operation),
+                "permission": _word(Permission, acl_filter.permission_type),
             },
         )
-        for one in request.filters
+        for acl_filter in request.filters
     ]
 
 
 def _rules_created(request: Any, response: Any, _version: int) -> list[Outcome]:
     return [
-        Outcome(_rule(asked.resource_type, asked.resource_name), int(one.error_code))
-        for asked, one in zip(request.creations, response.results, strict=False)
+        Outcome(_rule(asked.resource_type, asked.resource_name), int(result.error_code))
+        for asked, result in zip(request.creations, response.results, strict=False)
     ]
 
 
 def _rules_deleted(request: Any, response: Any, _version: int) -> list[Outcome]:
     outcomes = []
-    for asked, one in zip(request.filters, response.filter_results, strict=False):
-        if one.error_code or not one.matching_acls:
+    for asked, result in zip(request.filters, response.filter_results, strict=False):
+        if result.error_code or not result.matching_acls:
             outcomes.append(
-                Outcome(_rule(asked.resource_type_filter, asked.resource_name_filter), int(one.error_code))
+                Outcome(_rule(asked.resource_type_filter, asked.resource_name_filter), int(result.error_code))
             )
         outcomes += [
             Outcome(_rule(gone.resource_type, gone.resource_name), int(gone.error_code))
-            for gone in one.matching_acls
+            for gone in result.matching_acls
         ]
     return outcomes
 
 
 def _credentials(request: Any, _version: int) -> list[Change]:
     return [
-        *(Change(f"user:{one.name}", {"change": "delete credential"}) for one in request.deletions),
-        *(Change(f"user:{one.name}", {"change": "set credential"}) for one in request.upsertions),
+        *(Change(f"user:{deletion.name}", {"change": "delete credential"}) for deletion in request.deletions),
+        *(Change(f"user:{upsertion.name}", {"change": "set credential"}) for upsertion in request.upsertions),
     ]
 
 
@@ -350,7 +352,7 @@ ALTER_USER_SCRAM_CREDENTIALS = Audited(
     "alter",
     _credentials,
     lambda _request, response, _version: [
-        Outcome(f"user:{one.user}", int(one.error_code)) for one in response.results
+        Outcome(f"user:{result.user}", int(result.error_code)) for result in response.results
     ],
 )
 
@@ -363,7 +365,7 @@ OFFSET_DELETE = Audited(
     "group_change",
     "delete-offsets",
     lambda request, _version: [
-        Change(f"group:{request.group_id}", {"topics": [one.name for one in request.topics]})
+        Change(f"group:{request.group_id}", {"topics": [topic.name for topic in request.topics]})
     ],
     lambda request, response, _version: [
         Outcome(
@@ -381,8 +383,8 @@ ELECT_LEADERS = Audited(
     ),
     lambda request, response, _version: (
         [
-            Outcome(_topic(one.topic), _worst(one.partition_result))
-            for one in response.replica_election_results
+            Outcome(_topic(result.topic), _worst(result.partition_result))
+            for result in response.replica_election_results
         ]
         or [Outcome("cluster", int(response.error_code))]
     ),
@@ -395,7 +397,7 @@ ALTER_PARTITION_REASSIGNMENTS = Audited(
         for name, topic in _named(request, ResourceType.TOPIC)
     ],
     lambda _request, response, _version: (
-        [Outcome(_topic(one.name), _worst(one.partitions)) for one in response.responses]
+        [Outcome(_topic(result.name), _worst(result.partitions)) for result in response.responses]
         or [Outcome("cluster", int(response.error_code))]
     ),
 )
@@ -437,7 +439,8 @@ def token_by_secret(action: str, id_of: Callable[[bytes], str | None]) -> Audite
 
 def _entity(parts: Sequence[Any]) -> str:
     return "quota:" + ",".join(
-        f"{one.entity_type}={'<default>' if one.entity_name is None else one.entity_name}" for one in parts
+        f"{part.entity_type}={'<default>' if part.entity_name is None else part.entity_name}"
+        for part in parts
     )
 
 

@@ -55,10 +55,10 @@ def describe_configs_failed(request: Any, _version: int, code: ErrorCode) -> Any
             _Described(
                 error_code=code,
                 error_message=None,
-                resource_type=one.resource_type,
-                resource_name=one.resource_name,
+                resource_type=resource.resource_type,
+                resource_name=resource.resource_name,
             )
-            for one in request.resources
+            for resource in request.resources
         ]
     )
 
@@ -74,13 +74,13 @@ def incremental_alter_configs_failed(request: Any, _version: int, code: ErrorCod
 
 
 def _all_failed(response: Any, entry: Any, request: Any, code: ErrorCode) -> Any:
-    for one in request.resources:
+    for resource in request.resources:
         response.responses.append(
             entry(
                 error_code=code,
                 error_message=None,
-                resource_type=one.resource_type,
-                resource_name=one.resource_name,
+                resource_type=resource.resource_type,
+                resource_name=resource.resource_name,
             )
         )
     return response
@@ -169,7 +169,7 @@ class ConfigHandlers:
             if name == CLUSTER_SCOPE:
                 return cluster_entries(self._layers(), wanted)
             if name == str(self._metadata.node_id):
-                facts = [one for one in self._facts() if wanted is None or one.setting.name in wanted]
+                facts = [fact for fact in self._facts() if wanted is None or fact.setting.name in wanted]
                 entries = broker_entries(self._layers(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
             raise InvalidRequest(f"the broker is {self._metadata.node_id}, or empty for all")
@@ -232,8 +232,8 @@ class ConfigHandlers:
         turn = this_turn()
         mentions: dict[tuple[int, str], list[Any]] = {}
         async for some in turn.slices(request.resources):
-            for one in some:
-                mentions.setdefault((one.resource_type, one.resource_name), []).append(one)
+            for resource in some:
+                mentions.setdefault((resource.resource_type, resource.resource_name), []).append(resource)
         for (kind, name), named in mentions.items():
             if turn.over():
                 await turn.next()
@@ -254,7 +254,7 @@ class ConfigHandlers:
     ) -> None:
         if kind == ConfigResource.TOPIC:
             await self._encryption.check(
-                (one.name, one.value) for one in changes if one.operation == ConfigOperation.SET
+                (change.name, change.value) for change in changes if change.operation == ConfigOperation.SET
             )
             await self._metadata.submit(AlterTopicConfigs(name, changes, replace, validate_only))
             topic = self._metadata.image.topics.get(name)

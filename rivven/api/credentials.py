@@ -82,7 +82,7 @@ class CredentialHandlers:
             else:
                 result.credential_infos = [
                     _Info(mechanism=mechanism.code, iterations=iterations)
-                    for mechanism, iterations in sorted(mechanisms, key=lambda one: one[0].code)
+                    for mechanism, iterations in sorted(mechanisms, key=lambda mechanism: mechanism[0].code)
                 ]
             response.results.append(result)
         return response
@@ -93,13 +93,15 @@ class CredentialHandlers:
         results: dict[str, RivvenError | None] = {}
         changes: dict[str, list[Any]] = {}
         async for some in turn.slices((*request.deletions, *request.upsertions), USERS_AT_ONCE):
-            for one in some:
-                results[one.name] = results.get(one.name) or self._refusal(one)
-                changes.setdefault(one.name, []).append(one)
+            for entry in some:
+                results[entry.name] = results.get(entry.name) or self._refusal(entry)
+                changes.setdefault(entry.name, []).append(entry)
         allowed = [user for user, refusal in results.items() if refusal is None]
         for start in range(0, max(1, len(allowed)), USERS_AT_ONCE):
             users = allowed[start : start + USERS_AT_ONCE]
-            results.update(await self._metadata.submit(_command([one for u in users for one in changes[u]])))
+            results.update(
+                await self._metadata.submit(_command([change for u in users for change in changes[u]]))
+            )
             if turn.over():
                 await turn.next()
         response = m.AlterUserScramCredentialsResponse()
@@ -138,12 +140,18 @@ class CredentialHandlers:
 
 
 def _command(changes: list[Any]) -> AlterScram:
-    deletions = [one for one in changes if not hasattr(one, "salted_password")]
-    upsertions = [one for one in changes if hasattr(one, "salted_password")]
+    deletions = [change for change in changes if not hasattr(change, "salted_password")]
+    upsertions = [change for change in changes if hasattr(change, "salted_password")]
     return AlterScram(
-        tuple(ScramDeletion(one.name, one.mechanism) for one in deletions),
+        tuple(ScramDeletion(deletion.name, deletion.mechanism) for deletion in deletions),
         tuple(
-            ScramUpsertion(one.name, one.mechanism, one.iterations, one.salt, one.salted_password)
-            for one in upsertions
+            ScramUpsertion(
+                upsertion.name,
+                upsertion.mechanism,
+                upsertion.iterations,
+                upsertion.salt,
+                upsertion.salted_password,
+            )
+            for upsertion in upsertions
         ),
     )

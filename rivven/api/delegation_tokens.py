@@ -77,7 +77,7 @@ class DelegationTokenHandlers:
             Operation.CREATE_TOKENS, ResourceType.USER, str(owner)
         ):
             raise RivvenError("not authorised", ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED)
-        if any(one.principal_type != "User" for one in request.renewers):
+        if any(renewer.principal_type != "User" for renewer in request.renewers):
             raise RivvenError("a renewer must be a User", ErrorCode.INVALID_PRINCIPAL_TYPE)
         asked_ms = request.max_lifetime_ms
         lifetime_ms = self._max_lifetime_ms if asked_ms <= 0 else min(asked_ms, self._max_lifetime_ms)
@@ -89,7 +89,7 @@ class DelegationTokenHandlers:
                 validity_ms=self._expiry_ms,
                 made_with=context.session.credential,
                 renewers=tuple(
-                    dict.fromkeys(Principal("User", one.principal_name) for one in request.renewers)
+                    dict.fromkeys(Principal("User", renewer.principal_name) for renewer in request.renewers)
                 ),
             )
         )
@@ -131,7 +131,7 @@ class DelegationTokenHandlers:
         if request.owners is not None:
             wanted = set[Principal]()
             async for some in this_turn().slices(request.owners):
-                wanted.update(Principal(one.principal_type, one.principal_name) for one in some)
+                wanted.update(Principal(owner.principal_type, owner.principal_name) for owner in some)
         now_ms = self._tokens.now_ms()
         asked = (
             token
@@ -173,5 +173,7 @@ def _described(token: Token) -> Any:
         expiry_timestamp=token.expires_at_ms,
         max_timestamp=token.max_expires_at_ms,
         token_id=token.token_id,
-        renewers=[_Renewer(principal_type=one.kind, principal_name=one.name) for one in token.renewers],
+        renewers=[
+            _Renewer(principal_type=renewer.kind, principal_name=renewer.name) for renewer in token.renewers
+        ],
     )

@@ -41,7 +41,7 @@ from rivven.protocol.pieces import emptied, join, pieces
 from rivven.protocol.schema import Struct
 from rivven.protocol.versions import unsupported_version_frame
 from rivven.telemetry import Metrics
-from rivven.turns import TimeSlice, Turns
+from rivven.turns import Scheduler, TimeSlice
 from rivven.types import CLUSTER_NAME, ResourceType
 
 _log = logging.getLogger("rivven.api")
@@ -159,7 +159,7 @@ class Dispatch:
         raw_token: RawToken,
         throttling: Throttling | None = None,
     ) -> None:
-        self._turns = Turns()
+        self._turns = Scheduler()
         self._throttling = throttling
         self._trail = gate.trail
         self._raw_token = raw_token

@@ -50,8 +50,8 @@ def fetch_failed(request: Any, version: int, code: ErrorCode) -> Any:
         return m.FetchResponse(error_code=code)
     return m.FetchResponse(
         responses=[
-            _Topic(topic=one.topic, partitions=[_failed(part.partition, code) for part in one.partitions])
-            for one in request.topics
+            _Topic(topic=topic.topic, partitions=[_failed(part.partition, code) for part in topic.partitions])
+            for topic in request.topics
         ]
     )
 

@@ -86,7 +86,7 @@ class QuotaHandlers:
                 await turn.next()
         for start in range(0, max(1, len(alterations)), ENTITIES_AT_ONCE):
             some = alterations[start : start + ENTITIES_AT_ONCE]
-            command = AlterQuotas(tuple(one for _, one in some), request.validate_only)
+            command = AlterQuotas(tuple(entry for _, entry in some), request.validate_only)
             replies = await self._metadata.submit(command)
             for (index, _), error in zip(some, replies, strict=True):
                 if error is not None:
@@ -118,7 +118,7 @@ def _matched(entity: QuotaEntity, matches: Mapping[str, Callable[[str | None], b
 
 
 def _alteration(entry: Any) -> QuotaAlteration:
-    entity = tuple(sorted((one.entity_type, one.entity_name) for one in entry.entity))
+    entity = tuple(sorted((component.entity_type, component.entity_name) for component in entry.entity))
     if len({kind for kind, _ in entity}) != len(entity):
         raise InvalidRequest("an entity type is named twice")
     keys = [operation.key for operation in entry.ops]
@@ -126,7 +126,7 @@ def _alteration(entry: Any) -> QuotaAlteration:
         raise InvalidRequest("a quota is named twice")
     return QuotaAlteration(
         entity,
-        tuple((one.key, None if one.remove else one.value) for one in entry.ops),
+        tuple((operation.key, None if operation.remove else operation.value) for operation in entry.ops),
     )
 
 
@@ -135,7 +135,9 @@ def _answer(entry: Any, code: ErrorCode, message: str | None) -> Any:
         error_code=code,
         error_message=message,
         entity=[
-            _Altered.EntityData(entity_type=one.entity_type, entity_name=one.entity_name)
-            for one in sorted(entry.entity, key=lambda one: one.entity_type)  # Kafka's order: clients compare
+            _Altered.EntityData(entity_type=component.entity_type, entity_name=component.entity_name)
+            for component in sorted(
+                entry.entity, key=lambda component: component.entity_type
+            )  # Kafka's order: clients compare
         ],
     )

@@ -119,9 +119,9 @@ def _explain(part: Struct, reason: str) -> None:
         if field.name == "error_message":
             setattr(part, field.name, reason)
         elif isinstance(value, list):
-            for one in value:
-                if isinstance(one, Struct):
-                    _explain(one, reason)
+            for item in value:
+                if isinstance(item, Struct):
+                    _explain(item, reason)
 
 
 class Table:

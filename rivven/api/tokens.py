@@ -212,7 +212,7 @@ class TokenService:
     def _digest_of(self, secret: bytes) -> bytes:
         """The hash a token with this secret is found by: under the key that it was made with."""
         found = self._keys.digests(secret).values()
-        return next((one for one in found if self._tokens.id_of(one) is not None), next(iter(found)))
+        return next((token for token in found if self._tokens.id_of(token) is not None), next(iter(found)))
 
     def _with_use(self, token: Token) -> Token:
         used_ms, used_from = self._uses.last(token.token_id, (token.last_used_ms, token.last_used_from))

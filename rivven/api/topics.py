@@ -55,8 +55,8 @@ def _deny_growth(response: Any, item: Any, _version: int, code: ErrorCode) -> No
 
 def _deny_shrinking(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
     entries = [
-        _Shrunk(partition_index=one.partition_index, low_watermark=NO_LOW_WATERMARK, error_code=code)
-        for one in item.partitions
+        _Shrunk(partition_index=partition.partition_index, low_watermark=NO_LOW_WATERMARK, error_code=code)
+        for partition in item.partitions
     ]
     response.topics.append(_ShrunkTopic(name=item.name, partitions=entries))
 
@@ -114,7 +114,7 @@ class TopicHandlers:
         wanted = []
         for item in unique:
             try:
-                await self._encryption.check((one.name, one.value) for one in item.configs)
+                await self._encryption.check((config.name, config.value) for config in item.configs)
                 wanted.append(item)
             except RivvenError as error:
                 response.topics.append(_failed_creation(item.name, error))
@@ -143,8 +143,10 @@ class TopicHandlers:
             self._metadata.new_topic_id(),
             item.num_partitions,
             item.replication_factor,
-            tuple((one.partition_index, tuple(one.broker_ids)) for one in item.assignments),
-            tuple((one.name, one.value) for one in item.configs),
+            tuple(
+                (assignment.partition_index, tuple(assignment.broker_ids)) for assignment in item.assignments
+            ),
+            tuple((config.name, config.value) for config in item.configs),
             validate_only,
         )
 
@@ -199,7 +201,7 @@ class TopicHandlers:
                     item.count,
                     None
                     if item.assignments is None
-                    else tuple(tuple(one.broker_ids) for one in item.assignments),
+                    else tuple(tuple(assignment.broker_ids) for assignment in item.assignments),
                     request.validate_only,
                 )
                 for item in some
@@ -225,7 +227,7 @@ class TopicHandlers:
         image, topics, seen = self._metadata.image.view(), list[Topic](), set[Any]()
         mentions: Counter[Any] = Counter()
         async for named in turn.slices(_named_for_deletion(request, context.api_version)):
-            mentions.update(_mention(*one) for one in named)
+            mentions.update(_mention(*topic) for topic in named)
         for name, topic_id in _named_for_deletion(request, context.api_version):
             if turn.over():
                 await turn.next()

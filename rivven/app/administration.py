@@ -219,11 +219,11 @@ def _listeners(config: Config, network: Network) -> list[ListenerView]:
     addresses = network.addresses()
     return [
         ListenerView(
-            name=one.info.name,
-            address=addresses[one.info.name],
-            protocol=settings[one.info.name].protocol,
-            mechanisms=tuple(settings[one.info.name].sasl),
-            connections=len(one.connections),
+            name=listener.info.name,
+            address=addresses[listener.info.name],
+            protocol=settings[listener.info.name].protocol,
+            mechanisms=tuple(settings[listener.info.name].sasl),
+            connections=len(listener.connections),
         )
-        for one in network.listeners
+        for listener in network.listeners
     ]

@@ -37,7 +37,7 @@ class AuditSigning:
         old = sorted(self._secrets.public.all(AUDIT_SIGNING).items())
         return [
             PublicKey(current.key_id, current.public_pem.decode("ascii"), True),
-            *(PublicKey(one, pem.decode("ascii"), False) for one, pem in old if one != current.key_id),
+            *(PublicKey(key, pem.decode("ascii"), False) for key, pem in old if key != current.key_id),
         ]
 
     async def rotate(self) -> PublicKey:

@@ -42,7 +42,7 @@ class Authentication:
         self, config: Config, metadata: MetadataService, clock: Clock, metrics: Metrics, decoy_key: bytes
     ) -> None:
         self.users = Users(DynamicUsers(lambda: metadata.image))
-        shapes = [Shape(one.iterations, one.salt_bytes) for one in config.auth.scram.decoy_shapes]
+        shapes = [Shape(shape.iterations, shape.salt_bytes) for shape in config.auth.scram.decoy_shapes]
         decoys = self.decoys = Decoys(decoy_key, shapes)
         self._passwords = PasswordVerifications(
             self.users, lambda user: decoys.password(user, self.users.argon2), clock, os.urandom
@@ -53,7 +53,7 @@ class Authentication:
             lambda: self._passwords.refused_for_room,
         )
         self.services = AuthenticationServices(self.users, decoys, self._passwords)
-        super_users = frozenset(one.partition(":")[2] for one in config.authorization.super_users)
+        super_users = frozenset(user.partition(":")[2] for user in config.authorization.super_users)
         self.external_names = ExternalNames(OwnNames(self.users, super_users))
         self._file: UsersFile | None = None
         if config.auth.users_file is not None:

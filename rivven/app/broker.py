@@ -318,7 +318,7 @@ class Broker:
         self._tls.trust_changed.append(self._sessions.recheck_soon)
         self._tls.follow(self._tasks)
         self._tasks.spawn(self._auditing.keep_heads(metadata), "audit heads")
-        self._tasks.spawn(self._storage.keep_tidy(replicas, metadata), "retention")
+        self._tasks.spawn(self._storage.run_retention(replicas, metadata), "retention")
         self._metrics.stalls.start()
 
     def _bind_metrics(self) -> None:

@@ -78,8 +78,8 @@ def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener])
         info = listener.info
         bound += [f"{info.name}://{_address(*address[:2])}" for address in listener.addresses]
         advertised.append(f"{info.name}://{_address(info.advertised_host, info.advertised_port)}")
-    protocols = [f"{one.name}:{one.protocol.upper()}" for one in config.listeners]
-    mechanisms = dict.fromkeys(name for one in config.listeners for name in one.sasl)
+    protocols = [f"{listener.name}:{listener.protocol.upper()}" for listener in config.listeners]
+    mechanisms = dict.fromkeys(name for listener in config.listeners for name in listener.sasl)
     yield "advertised.listeners", Kind.LIST, tuple(advertised), "Addresses clients are told."
     yield "broker.id", Kind.INT, node_id, "The same as node.id."
     yield "listener.security.protocol.map", Kind.STRING, ",".join(protocols), "The protocol of each listener."

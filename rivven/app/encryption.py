@@ -114,7 +114,7 @@ class Encryption:
                 await self.topic_keys.forget(topic_id)
             except RivvenError as error:
                 _log.error("cannot destroy the keys of the deleted topic %s: %s", topic_id, error)
-        orphans = sorted({one.topic_id for one in self.topic_keys.wrapped()} - set(existing))
+        orphans = sorted({topic.topic_id for topic in self.topic_keys.wrapped()} - set(existing))
         if orphans:
             _log.warning(
                 "the key store has keys of %d topics that do not exist here (%s): an older copy of the data"

@@ -83,7 +83,7 @@ class ErasureCompletion:
             # A slow provider: they are listed as they are.
             await asyncio.wait({self._listed}, timeout=LIST_SECONDS)
         found = await asyncio.to_thread(self._files.certificates)
-        return [replace(one, problem=self._problems.get(one.id, "")) for one in found]
+        return [replace(certificate, problem=self._problems.get(certificate.id, "")) for certificate in found]
 
     async def look(self) -> None:
         """Complete what can be; a failure is logged, and the next look comes."""
@@ -97,10 +97,12 @@ class ErasureCompletion:
     async def _look(self) -> None:
         found = await asyncio.to_thread(self._files.pending_certificates)
         self.pending = len(found)
-        self._problems = {one: text for one, text in self._problems.items() if one in found}
+        self._problems = {
+            certificate_id: text for certificate_id, text in self._problems.items() if certificate_id in found
+        }
         states: dict[str, KekState] = {}
-        for certificate_id, fields in sorted(found.items(), key=lambda one: one[1]["pending_until"]):
-            keks = [one["key_id"] for one in fields["key_encryption_keys"] if not one["destroyed"]]
+        for certificate_id, fields in sorted(found.items(), key=lambda erasure: erasure[1]["pending_until"]):
+            keks = [key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]]
             if states and len(states | dict.fromkeys(keks)) > ASKED_MAX:
                 break
             try:

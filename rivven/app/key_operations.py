@@ -83,8 +83,8 @@ class KeyOperations:
         self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
         self._busy = ""
         metrics.watch_key_work(
-            lambda: sum(one.done_bytes for one in self.progress()),
-            lambda: sum(one.left_bytes for one in self.progress()),
+            lambda: sum(progress.done_bytes for progress in self.progress()),
+            lambda: sum(progress.left_bytes for progress in self.progress()),
             lambda: self._shredding.running is not None,
             lambda: bool(self._shredding.problem),
             lambda: self.completion.pending,
@@ -139,9 +139,9 @@ class KeyOperations:
         """Topics whose re-encryption was asked for since the start, or before and not finished."""
         found = []
         for topic in self._metadata.image.topics.values():
-            one = self._reencryptor.progress(topic.topic_id)
-            if one is not None:
-                found.append(_shown(topic, one.done_bytes, one.left_bytes, one.finished, one.problem))
+            state = self._reencryptor.progress(topic.topic_id)
+            if state is not None:
+                found.append(_shown(topic, state.done_bytes, state.left_bytes, state.finished, state.problem))
         return found
 
     # -- changing --------------------------------------------------------------------------------------------
@@ -165,7 +165,7 @@ class KeyOperations:
                 f"{report.moved} keys were rewrapped, {len(report.failed)} were not: {report.failed[0]}"
             )
         found = await self._uses.glance()
-        retirable = tuple(one.key_id for one in found.keks if one.retirable)
+        retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
         return Rewrapped(report.moved, report.unchanged, retirable)
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
@@ -177,17 +177,17 @@ class KeyOperations:
             await self._note_plain(found)  # there may be new ones since it was asked for first
             if found.topic_id not in self._topic_keys.rewriting():
                 await self._topic_keys.renew(found.topic_id)
-            one = await self._reencryptor.request(found.topic_id)
-        return _shown(found, one.done_bytes, one.left_bytes, one.finished, one.problem)
+            progress = await self._reencryptor.request(found.topic_id)
+        return _shown(found, progress.done_bytes, progress.left_bytes, progress.finished, progress.problem)
 
     async def _note_plain(self, topic: Topic) -> None:
         """Remember, durably, which segments are in plain before they are rewritten: copies stay so."""
         now_ms = self._clock.now_ms()
         plain = {
             part.partition: [
-                FormerlyPlain(one.base_offset, one.end_offset, one.stored_bytes, now_ms)
-                for one in part.segments
-                if one.topic_key_id is None
+                FormerlyPlain(segment.base_offset, segment.end_offset, segment.stored_bytes, now_ms)
+                for segment in part.segments
+                if segment.topic_key_id is None
             ]
             for part in await self._topics.partitions(topic)
         }

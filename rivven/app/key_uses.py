@@ -66,8 +66,8 @@ class KeyUses:
             ]
         )
         self._metrics.keys_counted(
-            Counter(one.state for one in found.keks),
-            topic_keys=sum(one.topic_keys for one in found.keks),
+            Counter(kek.state for kek in found.keks),
+            topic_keys=sum(kek.topic_keys for kek in found.keks),
             older_topic_keys=found.older_keys,
             newest_percent=found.newest_percent,
         )
@@ -93,7 +93,7 @@ class KeyUses:
         rewriting: bool,
     ) -> TopicKeyUse:
         config = self._metadata.topic_config(topic)
-        keks = {} if stored is None else {one.hex(): stored.wrapped.key_id for one in stored.key_ids}
+        keks = {} if stored is None else {key_id.hex(): stored.wrapped.key_id for key_id in stored.key_ids}
         return TopicKeyUse(
             topic.name,
             topic.topic_id,

@@ -308,7 +308,7 @@ def limits_page() -> str:
         for limit in limits:
             setting = "" if ":" in limit.source else f"`{limit.source}`"
             key = f"`{limit.setting}`" if limit.setting else ""
-            keys = ", ".join(one for one in (setting, key) if one)
+            keys = ", ".join(name for name in (setting, key) if name)
             most = _shown(value_of(limit), limit.unit)
             rows.append(f"| {area} | {limit.what} | {most} | {keys} | {limit.refusal} |")
     return "\n".join(

@@ -128,8 +128,8 @@ class Oidc:
 
     def _trust(self, configured: list[OidcIssuerConfig], content: bytes) -> None:
         """These issuers, and no others; `content` is the file that some of them are from."""
-        self._jwks.follow([key_source(one, self._config.insecure) for one in configured])
-        self.issuers.replace([trusted_issuer(one) for one in configured])
+        self._jwks.follow([key_source(issuer, self._config.insecure) for issuer in configured])
+        self.issuers.replace([trusted_issuer(issuer) for issuer in configured])
         if self._file is not None:
             self._file.taken(content)
 

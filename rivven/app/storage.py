@@ -55,7 +55,7 @@ open; each costs about 200 bytes."""
 SCARCE_SECONDS = 2.0
 """Between two passes of retention while there is no room for records: an operator has shortened it, maybe."""
 
-TIDY_LOGS_PER_TURN = 32
+RETENTION_LOGS_PER_TURN = 32
 """Logs looked at by retention before other tasks get a turn: a look without a deletion takes some 10 µs."""
 
 
@@ -175,7 +175,7 @@ class Storage:
             topics = {topic for name in removed if (topic := _topic_of(name)) is not None}
             await self.encryption.forget_removed(topics, known)
 
-    async def keep_tidy(self, replicas: Replicas, metadata: MetadataService) -> None:
+    async def run_retention(self, replicas: Replicas, metadata: MetadataService) -> None:
         """Retention for ever: delete expired segments and producers, partition by partition."""
         broker = metadata.static_broker_values
         interval_ms = broker["log.retention.check.interval.ms"]
@@ -191,7 +191,7 @@ class Storage:
                     await delete_expired(partition.log, self._clock.now_ms())
                 except RivvenError as error:
                     _log.error("retention of %s failed: %s", partition, error)
-                if count % TIDY_LOGS_PER_TURN == TIDY_LOGS_PER_TURN - 1:
+                if count % RETENTION_LOGS_PER_TURN == RETENTION_LOGS_PER_TURN - 1:
                     await asyncio.sleep(0)
 
     async def _next_pass(self, seconds: float) -> None:

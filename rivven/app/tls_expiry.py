@@ -142,7 +142,7 @@ class ExpiryWatch:
         now_ms = self._clock.now_ms()
         trusts = [section.in_force.trust for section in self._sections]
         due = [trust.next_expiry_ms(now_ms) for trust in trusts if trust is not None]
-        return min([LOOK_S, *((one - now_ms) / 1000 + 0.01 for one in due if one is not None)])
+        return min([LOOK_S, *((expiry - now_ms) / 1000 + 0.01 for expiry in due if expiry is not None)])
 
     def _crl_days(self, section: TlsSection) -> float:
         trust = section.in_force.trust

@@ -104,9 +104,9 @@ class ApiTokens:
         for end in self._ends_of(token):
             heapq.heappush(self._ends, end)
         if len(self._ends) > 4 * len(self._tokens) + 1_000:  # renewed again and again: forget old ends
-            changed = [one for one in self._tokens if one.token_id in self._changed_at]
-            self._changed_at = {one.token_id: self._changed_at[one.token_id] for one in changed}
-            self._ends = [end for one in changed for end in self._ends_of(one)]
+            changed = [token for token in self._tokens if token.token_id in self._changed_at]
+            self._changed_at = {token.token_id: self._changed_at[token.token_id] for token in changed}
+            self._ends = [end for token in changed for end in self._ends_of(token)]
             heapq.heapify(self._ends)
 
     def _ends_of(self, token: Token) -> list[float]:

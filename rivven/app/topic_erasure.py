@@ -81,7 +81,9 @@ class TopicErasure:
         begun = 0
         for count, partition in enumerate(self._replicas.partitions_of(topic.name)):
             held = (
-                [one for one in partition.log.segments_view() if one.stored_bytes] if partition.online else []
+                [segment for segment in partition.log.segments_view() if segment.stored_bytes]
+                if partition.online
+                else []
             )
             if held and not _opens(held[-1], known):
                 partition.log.writer.roll(now_ms)
@@ -96,7 +98,9 @@ class TopicErasure:
         shortened = 0
         for partition in self._replicas.partitions_of(topic.name):
             held = partition.log.segments_view() if partition.online else []
-            lost = [one.end_offset for one in held if one.stored_bytes and not _opens(one, known)]
+            lost = [
+                segment.end_offset for segment in held if segment.stored_bytes and not _opens(segment, known)
+            ]
             if lost and max(lost) > partition.log_start_offset:
                 await delete_records_before(partition.log, max(lost))
                 shortened += 1
@@ -111,10 +115,10 @@ class TopicErasure:
         """What is sealed under each topic key (None: in plain), and whether there is a plaintext history."""
         found: dict[str | None, Stored] = {}
         partitions = await self.partitions(topic)
-        for segment in (segment for one in partitions for segment in one.segments):
+        for segment in (segment for partition in partitions for segment in partition.segments):
             key = segment.topic_key_id
             found[key] = found.get(key, NOTHING) + Stored(1, segment.stored_bytes)
-        return found, any(one.plaintext_history for one in partitions)
+        return found, any(partition.plaintext_history for partition in partitions)
 
 
 def _opens(segment: SegmentInfo, known: Collection[bytes]) -> bool:
@@ -127,13 +131,13 @@ def _erased(partition: Partition) -> ErasedPartition:
     try:
         segments = [
             ErasedSegment(
-                one.base_offset,
-                one.end_offset,
-                one.stored_bytes,
-                None if one.topic_key_id is None else one.topic_key_id.hex(),
+                segment.base_offset,
+                segment.end_offset,
+                segment.stored_bytes,
+                None if segment.topic_key_id is None else segment.topic_key_id.hex(),
             )
-            for one in log.segments_view()
-            if one.stored_bytes
+            for segment in log.segments_view()
+            if segment.stored_bytes
         ]
     except RivvenError as error:
         _log.warning("%s: its segments cannot be listed: %s", partition, error)

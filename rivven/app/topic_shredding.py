@@ -174,18 +174,20 @@ class TopicShredding:
         self._check_all_there()
         known = await asyncio.to_thread(self._files.plain_segments, topic.topic_id)
         partitions = [
-            with_formerly_plain(one, *known.get(one.partition, ((), 0)))
-            for one in await self._topics.partitions(topic)
+            with_formerly_plain(partition, *known.get(partition.partition, ((), 0)))
+            for partition in await self._topics.partitions(topic)
         ]
-        plain = [one.partition for one in partitions if one.plaintext_history]
+        plain = [partition.partition for partition in partitions if partition.plaintext_history]
         if plain and not accept_plaintext:
             raise PlaintextHistory(
                 f"partitions {_few(plain)} of {topic.name} were once stored unencrypted"
                 f"{_segments(partitions)}, and destroying keys does not reach copies of that;"
                 " --accept-plaintext-history goes on and states it in the certificate"
             )
-        segment_keys = {one.topic_key_id for part in partitions for one in part.segments}
-        key_ids = {one.hex() for one in stored.key_ids} | {one for one in segment_keys if one is not None}
+        segment_keys = {segment.topic_key_id for part in partitions for segment in part.segments}
+        key_ids = {key_id.hex() for key_id in stored.key_ids} | {
+            key for key in segment_keys if key is not None
+        }
         return Erasure(
             id=uuid.uuid4().hex,
             cluster_id=self._metadata.image.cluster_id,
@@ -213,7 +215,7 @@ class TopicShredding:
         """Raises KeyOperationRefused when destroying KEKs could take keys along that were not rewrapped."""
         missing = self._keks.unavailable()
         if missing:
-            names = {one.topic_id: one.name for one in self._metadata.image.topics.values()}
+            names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
             topic_id, reason = next(iter(missing.items()))
             raise KeyOperationRefused(
                 f"the keys of {len(missing)} topics cannot be had now; destroying what wraps them would"
@@ -226,7 +228,7 @@ class TopicShredding:
         """Sign and keep the certificate, and put it on record."""
         content = await asyncio.to_thread(self._signing.certificate, erasure)
         await asyncio.to_thread(self._files.write_certificate, erasure.id, content)
-        gone = {one.key_id for one in erasure.old_keks if one.until_ms is None}
+        gone = {kek.key_id for kek in erasure.old_keks if kek.until_ms is None}
         await asyncio.to_thread(self._files.forget_keks, gone)
         until = erasure.pending_until_ms
         state = "complete" if until is None else f"pending until {timestamp(until)}"
@@ -256,8 +258,12 @@ def _segments(partitions: Sequence[ErasedPartition]) -> str:
     """The first segments that are known to have been in plain, for a message."""
     found: list[str] = []
     for part in partitions:
-        spans = [(one.base_offset, one.end_offset) for one in part.formerly_plain]
-        spans += [(one.base_offset, one.end_offset) for one in part.segments if one.topic_key_id is None]
+        spans = [(segment.base_offset, segment.end_offset) for segment in part.formerly_plain]
+        spans += [
+            (segment.base_offset, segment.end_offset)
+            for segment in part.segments
+            if segment.topic_key_id is None
+        ]
         found += [f"{part.partition}: {base} to {end - 1}" for base, end in spans]
     count = len(found) + sum(part.formerly_plain_more for part in partitions)
     if not found:

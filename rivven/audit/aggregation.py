@@ -215,8 +215,8 @@ def _owner(subject: Asking) -> Key:
     return (principal, subject.host) if principal == ANONYMOUS else (principal,)
 
 
-def _same(one: Decided, other: Decided) -> bool:
-    return one.allowed is other.allowed and one.reason == other.reason and one.rule == other.rule
+def _same(decided: Decided, other: Decided) -> bool:
+    return decided.allowed is other.allowed and decided.reason == other.reason and decided.rule == other.rule
 
 
 def _key(subject: Asking, action: Asked, decision: Decided) -> Key:

@@ -255,7 +255,7 @@ def _setting_row(setting: Setting, place: str) -> str:
 
 
 def _with_choices(info: FieldInfo) -> str:
-    choices = [str(one) for one in get_args(info.annotation) if isinstance(one, str)]
+    choices = [str(argument) for argument in get_args(info.annotation) if isinstance(argument, str)]
     return f"{info.description} One of: {', '.join(choices)}." if len(choices) > 1 else str(info.description)
 
 
@@ -273,9 +273,9 @@ def _by_name(annotation: Any) -> bool:
 def _model_of(annotation: Any) -> type[BaseModel] | None:
     if get_origin(annotation) in (list, dict):  # written in one line, as a value
         return None
-    for one in (annotation, *get_args(annotation)):
-        if isinstance(one, type) and issubclass(one, BaseModel):
-            return one
+    for candidate in (annotation, *get_args(annotation)):
+        if isinstance(candidate, type) and issubclass(candidate, BaseModel):
+            return candidate
     return None
 
 
@@ -283,7 +283,7 @@ def _plain(value: Any) -> Any:
     return (
         value.model_dump(mode="json")
         if isinstance(value, BaseModel)
-        else [_plain(one) for one in value]
+        else [_plain(item) for item in value]
         if isinstance(value, list)
         else value
         if _simple(value)
@@ -301,7 +301,7 @@ def _yaml(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, BaseModel):
-        return "{" + ", ".join(f"{key}: {_yaml(one)}" for key, one in value) + "}"
+        return "{" + ", ".join(f"{key}: {_yaml(item)}" for key, item in value) + "}"
     if isinstance(value, list):
         return f"[{', '.join(map(_yaml, value))}]"
     if isinstance(value, float) and value.is_integer():
@@ -319,4 +319,4 @@ def _comment(text: str, margin: str) -> list[str]:
             line = word
         else:
             line = f"{line} {word}" if line else word
-    return [f"{margin}# {one}" for one in [*lines, line]]
+    return [f"{margin}# {wrapped}" for wrapped in [*lines, line]]

@@ -41,8 +41,8 @@ def _issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
         details = error.errors(include_url=False, include_input=False)
     raise ConfigError(
         [
-            Problem(source, _key(one["loc"]), _reason(one["type"], one["msg"]))
-            for one in details[:PROBLEMS_MAX]
+            Problem(source, _key(detail["loc"]), _reason(detail["type"], detail["msg"]))
+            for detail in details[:PROBLEMS_MAX]
         ]
     )
 

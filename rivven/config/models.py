@@ -244,7 +244,7 @@ class Config(Strict):
         default = AuthConfig()
         given = [key for key in ("mtls", "mtls_mapping") if getattr(self.auth, key) != getattr(default, key)]
         tls = [self.tls_of(listener) for listener in self.listeners]
-        asked = any(one is not None and one.client_auth != "none" for one in tls)
+        asked = any(section is not None and section.client_auth != "none" for section in tls)
         if given and not asked and not self.admin_asks_for_certificates:
             raise ValueError(f"auth.{given[0]}: has no effect: no tls.client_auth asks for certificates")
 

@@ -152,16 +152,16 @@ def issuers_problem(
 ) -> str | None:
     """Why these issuers cannot be trusted together; None when they can. `others` holds the prefixes of other
     external sources of names, by what to call them. The text starts with the key of the wrong issuer."""
-    for index, one in enumerate(issuers):
-        problem = url_problem(one.document_url, insecure)
+    for index, issuer in enumerate(issuers):
+        problem = url_problem(issuer.document_url, insecure)
         if problem:
-            return f"issuers[{index}]: {one.document_url} {problem}"
-    if len({one.issuer for one in issuers}) < len(issuers):
+            return f"issuers[{index}]: {issuer.document_url} {problem}"
+    if len({issuer.issuer for issuer in issuers}) < len(issuers):
         return "issuers: an issuer is given twice"
     if len(issuers) > ISSUERS_MAX:
         return f"issuers: more than {ISSUERS_MAX}"
-    users = {f"issuer {one.issuer}": one.prefix for one in issuers} | dict(others or {})
-    groups = {f"issuer {one.issuer}": one.own_group_prefix for one in issuers if one.groups_claim}
+    users = {f"issuer {issuer.issuer}": issuer.prefix for issuer in issuers} | dict(others or {})
+    groups = {f"issuer {issuer.issuer}": issuer.own_group_prefix for issuer in issuers if issuer.groups_claim}
     return prefixes_problem(users, "prefix") or prefixes_problem(groups, "group_prefix")
 
 
@@ -173,7 +173,7 @@ def prefixes_problem(prefixes: Mapping[str, str], key: str) -> str | None:
     for source, prefix in prefixes.items():
         if not prefix:
             return f"issuers: {source} needs a {key}, as it is not the only external source of names"
-    for (one, first), (other, second) in combinations(prefixes.items(), 2):
+    for (earlier, first), (other, second) in combinations(prefixes.items(), 2):
         if first.startswith(second) or second.startswith(first):
-            return f"issuers: the {key} {first!r} of {one} and {second!r} of {other} can be mistaken"
+            return f"issuers: the {key} {first!r} of {earlier} and {second!r} of {other} can be mistaken"
     return None

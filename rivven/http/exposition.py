@@ -61,7 +61,8 @@ def wants_openmetrics(accept: str) -> bool:
     for entry in accept.lower().split(","):
         kind, *parameters = (part.strip() for part in entry.split(";"))
         given = {
-            name.strip(): value.strip(' "') for name, _, value in (one.partition("=") for one in parameters)
+            name.strip(): value.strip(' "')
+            for name, _, value in (parameter.partition("=") for parameter in parameters)
         }
         for offered in liked:
             exactness = _exactness(kind, given.get("version"), offered)

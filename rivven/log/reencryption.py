@@ -292,7 +292,7 @@ class Reencryptor:
         if log.deleted or not log.size_bytes:
             return
         found = await self._headers(log, self._segments(log))
-        stale = [one for one in found if not self._is_current(log, one[1])]
+        stale = [progress for progress in found if not self._is_current(log, progress[1])]
         if not stale:
             return
         loaded = log.usable()
@@ -388,10 +388,13 @@ class Reencryptor:
         context, topic_id, partition = log.context, log.topic_id, log.partition
 
         def job() -> list[tuple[ClosedSegment, SegmentHeader | None]]:
-            found = [(one, read_segment_header(context.files, one, topic_id, partition)) for one in segments]
-            for one, header in found:
+            found = [
+                (segment, read_segment_header(context.files, segment, topic_id, partition))
+                for segment in segments
+            ]
+            for progress, header in found:
                 if header is None and self._keys.only_sealed(topic_id):
-                    raise forged(one)
+                    raise forged(progress)
             return found
 
         return await on_worker(context.threads, context.readers, job) if segments else []

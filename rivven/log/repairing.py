@@ -87,8 +87,8 @@ def whole_segment(files: Files, directory: str, base: int, durable_end: int | No
     """Giving up a segment with all that is in it. Raises OSError."""
     path = segment_path(directory, base)
     file = files.open(path, "read")
-    bases = sorted(one for name in files.list(directory) if (one := base_offset_of(name)) is not None)
-    later = [one for one in bases if one > base]
+    bases = sorted(offset for name in files.list(directory) if (offset := base_offset_of(name)) is not None)
+    later = [offset for offset in bases if offset > base]
     end = later[0] if later else max(durable_end or 0, _end_of(file, path, base))
     return Loss(path, "the whole segment", _part(file, base, 0, file.size(), base, end))
 

@@ -212,7 +212,9 @@ class Revocations:
 
     def _past(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
         """Entries whose credential has ended by itself, and no API token lives that was made with it."""
-        ended = (self._by_id[one] for one in self._ends.due(now_ms, len(self._entries) + 1)[0])
+        ended = (
+            self._by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
+        )
         past = [entry for entry in ended if entry.key != kept]
         needed = _keys_of_origins(tokens, now_ms) if past else frozenset()
         over = (entry.id for entry in past if entry.key not in needed)
@@ -225,9 +227,9 @@ class Revocations:
             self._entries[entry.key] = self._by_id[entry.id] = entry
             self._ends.set(entry.id, entry.forget_after_ms)
         else:
-            for one in event.ids:
-                del self._entries[self._by_id.pop(one).key]
-                self._ends.set(one, None)
+            for revocation_id in event.ids:
+                del self._entries[self._by_id.pop(revocation_id).key]
+                self._ends.set(revocation_id, None)
         self.version = version
 
     def events(self) -> Iterator[Any]:

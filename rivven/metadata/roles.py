@@ -161,7 +161,7 @@ class Roles:
                 return self._grant(role, members)
             case RevokeRole(role, members):
                 present = self._members.get(role, {})
-                gone = tuple(one for one in _principals(members) if one in present)
+                gone = tuple(principal for principal in _principals(members) if principal in present)
                 return ((RoleRevoked(role, gone),) if gone else ()), gone
             case _:
                 raise TypeError(f"not a command about roles: {type(command).__name__}")
@@ -192,7 +192,7 @@ class Roles:
         except WordError as error:
             raise InvalidRequest(str(error)) from None
         present = self._members.get(role, {})
-        added = tuple(one for one in _principals(members) if one not in present)
+        added = tuple(principal for principal in _principals(members) if principal not in present)
         if self._bound + len(added) > BINDINGS_MAX:
             raise RivvenError(
                 f"all roles together have at most {BINDINGS_MAX} members", ErrorCode.POLICY_VIOLATION

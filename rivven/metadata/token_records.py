@@ -31,7 +31,7 @@ class TokenSecret:
 
     def verifier(self, mechanism: ScramMechanism) -> ScramVerifier | None:
         """The verifier of a mechanism."""
-        return next((one for one in self.verifiers if one.mechanism is mechanism), None)
+        return next((verifier for verifier in self.verifiers if verifier.mechanism is mechanism), None)
 
 
 class TokenOrigin(Struct, frozen=True):
@@ -122,7 +122,7 @@ def _secret_members(secret: TokenSecret) -> dict[str, Any]:
     return {
         "digest": b64encode(secret.digest).decode(),
         "key": secret.key_id,
-        "scram": [format_verifier(one) for one in secret.verifiers],
+        "scram": [format_verifier(verifier) for verifier in secret.verifiers],
     }
 
 
@@ -168,7 +168,7 @@ def _token_members(event: TokenStored) -> dict[str, Any]:
         "local": token.local_owner,
     }
     if token.renewers:
-        members["renewers"] = [str(one) for one in token.renewers]
+        members["renewers"] = [str(renewer) for renewer in token.renewers]
     if token.scope is not None:
         members["scope"] = list(token.scope)
     if token.allowed_cidrs:
@@ -198,7 +198,7 @@ def _token(document: dict[str, Any]) -> TokenStored:
             issued_at_ms=document["issued"],
             expires_at_ms=document["expires"],
             max_expires_at_ms=document["max"],
-            renewers=tuple(Principal.parse(one) for one in document.get("renewers", ())),
+            renewers=tuple(Principal.parse(renewer) for renewer in document.get("renewers", ())),
             scope=None if scope is None else tuple(scope),
             allowed_cidrs=tuple(document.get("cidrs", ())),
             local_owner=document["local"],
@@ -220,7 +220,7 @@ TOKEN_CODECS = (
         "tokens-used",
         lambda event: str(len(event.uses)),
         lambda event: {"uses": [list(use) for use in event.uses]},
-        lambda document: TokensUsed(tuple((one, ms, where) for one, ms, where in document["uses"])),
+        lambda document: TokensUsed(tuple((use, ms, where) for use, ms, where in document["uses"])),
     ),
     EventCodec(
         TokensForgotten,

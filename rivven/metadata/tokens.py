@@ -348,7 +348,7 @@ def _check_issue(command: IssueToken) -> None:
     _check_origin(command.origin)
     scope = command.scope
     if scope is not None and (
-        not 0 < len(scope) <= SCOPE_ENTRIES_MAX or any(len(one) > SCOPE_CHARACTERS_MAX for one in scope)
+        not 0 < len(scope) <= SCOPE_ENTRIES_MAX or any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope)
     ):
         raise InvalidRequest(
             f"a scope has 1 to {SCOPE_ENTRIES_MAX} entries of at most {SCOPE_CHARACTERS_MAX} characters"

@@ -360,7 +360,9 @@ def _nonce(text: str) -> str:
 def _token_auth(extensions: list[str]) -> bool:
     """`tokenauth` is the only extension Kafka knows."""
     _check_extensions(extensions, "client-first", "nr")
-    values = [one.partition("=")[2].lower() for one in extensions if one.startswith("tokenauth=")]
+    values = [
+        extension.partition("=")[2].lower() for extension in extensions if extension.startswith("tokenauth=")
+    ]
     if len(values) > 1 or not {"true", "false"}.issuperset(values):
         raise ScramError("client-first: tokenauth is neither true nor false, or repeated")
     return values == ["true"]
@@ -368,8 +370,8 @@ def _token_auth(extensions: list[str]) -> bool:
 
 def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
     """Each is a name with a value; none repeats an attribute of the message, `taken`, or is mandatory."""
-    for one in extensions:
-        name, _, value = one.partition("=")
+    for extension in extensions:
+        name, _, value = extension.partition("=")
         if not _EXTENSION.fullmatch(name) or not value or name in taken:
             raise ScramError(f"{where}: a malformed or repeated attribute")
         if name == "m":

@@ -242,13 +242,13 @@ class _WriteCompiler:
         count, body = source.fresh("t"), source.fresh("x")
         source.line(f"{count} = 0; {body} = bytearray()")
         for field in tagged:
-            one = source.fresh("y")
+            element = source.fresh("y")
             with source.block(f"if {self._differs(field, f'{value}.{field.name}')}:"):
-                source.line(f"{count} += 1; {one} = bytearray()")
-                self._out = one
+                source.line(f"{count} += 1; {element} = bytearray()")
+                self._out = element
                 self._field(field, f"{value}.{field.name}")
                 self._flush()
-                source.line(f"{body} += uvarint({field.tag}) + uvarint(len({one})) + {one}")
+                source.line(f"{body} += uvarint({field.tag}) + uvarint(len({element})) + {element}")
         self._out = outer
         source.line(f"{outer}.append({count}); {outer} += {body}")
 

@@ -85,7 +85,7 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
         entries += len(found[-1].revoked)
         position = pem.find(_BEGIN, end)
     for crl in found:
-        if not any(one.users for one in found if one.name == crl.name):
+        if not any(candidate.users for candidate in found if candidate.name == crl.name):
             raise UnusableCrl(f"the list of {crl.issuer} is about authorities only, and none about users")
     return found
 
@@ -95,8 +95,8 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
     none: without it the authority would be one without a list, and nothing would be checked. Raises
     UnusableCrl."""
     for crl in crls:
-        named = [one for one in authorities if crl.may_be_of(one)]
-        signers = [one for one in named if crl.is_of(one)]
+        named = [authority for authority in authorities if crl.may_be_of(authority)]
+        signers = [name for name in named if crl.is_of(name)]
         if named and not signers:
             raise UnusableCrl(f"the list of {crl.issuer} is not signed by it")
         if signers and not any(map(may_sign, signers)):

@@ -72,7 +72,7 @@ class Authority(Struct, frozen=True):
     @property
     def intermediates(self) -> tuple[x509.Certificate, ...]:
         """What a certificate made here must bring along: everything but self-signed roots."""
-        return tuple(one for one in self.chain if one.subject != one.issuer)
+        return tuple(certificate for certificate in self.chain if certificate.subject != certificate.issuer)
 
 
 class Request(Struct, frozen=True):
@@ -255,7 +255,7 @@ def issued_by(authority: Authority, certificate: x509.Certificate) -> bool:
 
 def certificate_pem(*certificates: x509.Certificate) -> bytes:
     """PEM, one after the other."""
-    return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
+    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
 
 
 def key_pem(key: PrivateKey, passphrase: str | None = None) -> bytes:

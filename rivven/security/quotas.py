@@ -90,18 +90,18 @@ class Allowances:
         nobody else's.
         """
         known = self._known
-        one = known.get(key)
-        if one is None or one.rate != rate:
-            one = known[key] = _Allowance(burst, now, rate)
+        bucket = known.get(key)
+        if bucket is None or bucket.rate != rate:
+            bucket = known[key] = _Allowance(burst, now, rate)
             if len(known) > ALLOWANCES_MAX:
                 known.popitem(last=False)
         else:
             known.move_to_end(key)
-        one.level = min(burst, one.level + max(0.0, now - one.at) * rate) - amount
-        one.at = now
-        if one.level >= 0:
+        bucket.level = min(burst, bucket.level + max(0.0, now - bucket.at) * rate) - amount
+        bucket.at = now
+        if bucket.level >= 0:
             return 0.0
-        return min(-one.level / rate, WAIT_MAX_S) if rate > 0 else WAIT_MAX_S
+        return min(-bucket.level / rate, WAIT_MAX_S) if rate > 0 else WAIT_MAX_S
 
 
 class Quotas:

@@ -56,8 +56,8 @@ def peer_chain(connection: ssl.SSLSocket | ssl.SSLObject) -> tuple[bytes, ...]:
         sent = connection.get_unverified_chain()
     else:  # the same call, before it had a public name
         found = connection._sslobj.get_unverified_chain()  # type: ignore[union-attr]
-        sent = [ssl.PEM_cert_to_DER_cert(one.public_bytes()) for one in found or ()]
-    return (own, *(one for one in sent if one != own))
+        sent = [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in found or ()]
+    return (own, *(certificate for certificate in sent if certificate != own))
 
 
 def _server_context(tls: TlsConfig, files: TlsFiles, pairs: tuple[KeyPair, ...]) -> ssl.SSLContext:
@@ -141,7 +141,7 @@ def _explain(error: ssl.SSLError, pair: KeyPair) -> str:
     """The certificate was found sound before, so what is left concerns the key or what the library allows."""
     where = pair.where
     if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):  # as long, or of another kind
-        if any(_is_of(one, pair) for one in pair.chain[1:]):
+        if any(_is_of(certificate, pair) for certificate in pair.chain[1:]):
             return f"{where}.cert_path: {pair.cert_path}: the server's certificate must come first"
         return f"{where}.key_path: {pair.key_path}: is not the key of the certificate {pair.cert_path}"
     if error.reason is not None:  # for example a key too small for the library's security level

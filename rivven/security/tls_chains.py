@@ -42,7 +42,7 @@ def _order_problem(chain: Sequence[bytes]) -> str | None:
     try:
         parsed = [x509.load_der_x509_certificate(der) for der in chain]
         for number, issuer in enumerate(parsed[1:], 2):
-            if not any(issued_by(one, issuer) for one in parsed if one is not issuer):
+            if not any(issued_by(certificate, issuer) for certificate in parsed if certificate is not issuer):
                 return f"certificate {number} issued none of the others"
     except (ValueError, x509.InvalidVersion) as error:
         return f"a certificate cannot be read: {error}"

@@ -215,7 +215,7 @@ class _Extensions:
         usage = self._value(x509.KeyUsage)
         self.usage = () if usage is None else _usage_names(usage)
         purposes = self._value(x509.ExtendedKeyUsage)
-        self.purposes = () if purposes is None else tuple(one._name for one in purposes)
+        self.purposes = () if purposes is None else tuple(purpose._name for purpose in purposes)
         subject = self._value(x509.SubjectKeyIdentifier)
         self.subject_key_id = "" if subject is None else subject.digest.hex()
         authority = self._value(x509.AuthorityKeyIdentifier)
@@ -278,5 +278,5 @@ def _list_facts(path: Path, found: x509.CertificateRevocationList) -> Revocation
         number,
         found.last_update_utc,
         found.next_update_utc,
-        tuple(f"{one.serial_number:x}" for one in found),
+        tuple(f"{certificate.serial_number:x}" for certificate in found),
     )

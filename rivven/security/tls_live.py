@@ -166,8 +166,8 @@ class _Reading:
     def _read(self) -> TlsFiles:
         before, settings, where = self._before, self._settings, self._where
         pairs = tuple(
-            self._pair(one, key, old)
-            for (key, one), old in zip(pairs_of(settings, where), before.pairs, strict=True)
+            self._pair(pair, key, old)
+            for (key, pair), old in zip(pairs_of(settings, where), before.pairs, strict=True)
         )
         try:
             check_kinds(pairs)

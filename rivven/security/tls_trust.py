@@ -73,15 +73,15 @@ class _Signatures:
         self._left = SIGNATURES_MAX
 
     def issuers(self, certificate: _Certificate, among: Sequence[_Certificate]) -> Iterator[_Certificate]:
-        for one in among:
-            if one.subject != certificate.issuer:
+        for candidate in among:
+            if candidate.subject != certificate.issuer:
                 continue
-            if (certificate.fingerprint, one.fingerprint) in self._proven:
-                yield one
+            if (certificate.fingerprint, candidate.fingerprint) in self._proven:
+                yield candidate
             elif self._left > 0:
                 self._left -= 1
-                if issued_by(certificate.parsed, one.parsed):
-                    yield one
+                if issued_by(certificate.parsed, candidate.parsed):
+                    yield candidate
 
 
 class ClientTrust:
@@ -91,7 +91,7 @@ class ClientTrust:
     """
 
     def __init__(self, anchors: Sequence[bytes], crls: Sequence[Crl] = (), *, reject_expired: bool = True):
-        self._anchors = {one.fingerprint: one for one in map(_certificate, anchors)}
+        self._anchors = {certificate.fingerprint: certificate for certificate in map(_certificate, anchors)}
         self.crls = tuple(crls)
         self._reject_expired = reject_expired
         self._by_issuer: dict[bytes, tuple[Crl, ...]] = {}
@@ -99,7 +99,7 @@ class ClientTrust:
     @property
     def authorities(self) -> list[x509.Certificate]:
         """The anchors, parsed."""
-        return [one.parsed for one in self._anchors.values()]
+        return [anchor.parsed for anchor in self._anchors.values()]
 
     def judge(
         self, chain: Sequence[bytes], now_ms: int, before: tuple[bytes, ...] = ()
@@ -117,20 +117,20 @@ class ClientTrust:
         for path in self._paths((own,), sent, _Signatures(before)):
             problem = self._problem(path, now_ms, before)
             if problem is None:
-                ends_ms = min(one.ends_ms for one in path)
+                ends_ms = min(certificate.ends_ms for certificate in path)
                 due = self.next_expiry_ms(now_ms)
                 until_ms = ends_ms if due is None else min(ends_ms, due)
-                return Trusted(tuple(one.fingerprint for one in path), ends_ms, until_ms)
+                return Trusted(tuple(certificate.fingerprint for certificate in path), ends_ms, until_ms)
             refused = problem
         return Distrusted(refused)
 
     def next_expiry_ms(self, now_ms: int) -> int | None:
         """When the next list in force runs out; None when none will."""
-        return min((one.next_update_ms for one in self.crls if one.next_update_ms > now_ms), default=None)
+        return min((crl.next_update_ms for crl in self.crls if crl.next_update_ms > now_ms), default=None)
 
     def expired(self, now_ms: int) -> list[Crl]:
         """The lists that have run out."""
-        return [one for one in self.crls if one.next_update_ms <= now_ms]
+        return [crl for crl in self.crls if crl.next_update_ms <= now_ms]
 
     def _paths(
         self, path: tuple[_Certificate, ...], sent: Sequence[_Certificate], signatures: _Signatures
@@ -143,28 +143,32 @@ class ClientTrust:
         if len(path) >= CHAIN_MAX:
             return
         for issuer in signatures.issuers(last, [*self._anchors.values(), *sent]):
-            if all(issuer.fingerprint != one.fingerprint for one in path):
+            if all(issuer.fingerprint != certificate.fingerprint for certificate in path):
                 yield from self._paths((*path, issuer), sent, signatures)
 
     def _problem(self, path: tuple[_Certificate, ...], now_ms: int, before: tuple[bytes, ...]) -> str | None:
-        for depth, one in enumerate(path):
-            if not one.begins_ms <= now_ms < one.ends_ms:
-                return f"{one.text} has expired" if now_ms >= one.ends_ms else f"{one.text} is not valid yet"
+        for depth, certificate in enumerate(path):
+            if not certificate.begins_ms <= now_ms < certificate.ends_ms:
+                return (
+                    f"{certificate.text} has expired"
+                    if now_ms >= certificate.ends_ms
+                    else f"{certificate.text} is not valid yet"
+                )
             if depth:
                 # An authority's certificate for itself, as when its key changes, makes no path longer.
                 below = sum(other.subject != other.issuer for other in path[1:depth])
-                problem = self._authority_problem(one, below)
+                problem = self._authority_problem(certificate, below)
                 if problem is not None:
-                    return f"{one.text} {problem}"
-        known = tuple(one.fingerprint for one in path)
+                    return f"{certificate.text} {problem}"
+        known = tuple(certificate.fingerprint for certificate in path)
         if before and known != before and any(map(_narrows_names, path[1:])):
             return "another authority than before, which narrows names, would have to vouch for it"
         return self._revocation(path, now_ms)
 
-    def _authority_problem(self, one: _Certificate, below: int) -> str | None:
+    def _authority_problem(self, certificate: _Certificate, below: int) -> str | None:
         """Why this authority may issue nothing, with `below` authorities below it (RFC 5280 6.1.4)."""
-        found = one.parsed.extensions
-        anchor = one.fingerprint in self._anchors
+        found = certificate.parsed.extensions
+        anchor = certificate.fingerprint in self._anchors
         basic = _value(found, x509.BasicConstraints)
         if not anchor if basic is None else not basic.ca:
             return "is no authority"
@@ -178,7 +182,8 @@ class ClientTrust:
         if purposes is not None and not any(purpose in purposes for purpose in wanted):
             return "may not issue certificates of clients"
         if not anchor and any(
-            one.critical and isinstance(one.value, x509.UnrecognizedExtension) for one in found
+            extension.critical and isinstance(extension.value, x509.UnrecognizedExtension)
+            for extension in found
         ):
             return "has a critical extension that is not understood"
         return None
@@ -186,15 +191,15 @@ class ClientTrust:
     def _revocation(self, path: tuple[_Certificate, ...], now_ms: int) -> str | None:
         if not self.crls:
             return None
-        for one, issuer in zip(path, (*path[1:], None), strict=True):
-            issuers = [issuer] if issuer else self._above(one)
+        for certificate, issuer in zip(path, (*path[1:], None), strict=True):
+            issuers = [issuer] if issuer else self._above(certificate)
             for above in issuers:
-                lists = [crl for crl in self._crls_of(above) if crl.covers(one.parsed)]
+                lists = [crl for crl in self._crls_of(above) if crl.covers(certificate.parsed)]
                 if lists and not may_sign(above.parsed):
                     return f"the revocation list of {above.text} does not count: {NO_CRL_SIGN}"
                 for crl in lists:
-                    if one.parsed.serial_number in crl.revoked:
-                        return f"{one.text} is revoked by {crl.issuer}"
+                    if certificate.parsed.serial_number in crl.revoked:
+                        return f"{certificate.text} is revoked by {crl.issuer}"
                     if self._reject_expired and now_ms >= crl.next_update_ms:
                         return f"the revocation list of {crl.issuer} has expired"
         return None

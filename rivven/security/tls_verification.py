@@ -80,7 +80,7 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
     for section in _sections(config):
         judged = list(_judge_section(section, now, within))
         found += judged
-        if trust is not None and all(one.verdict != PROBLEM for one in judged):
+        if trust is not None and all(finding.verdict != PROBLEM for finding in judged):
             found += _as_clients_see_it(section, trust)
     for key, path in _other_authorities(config):
         found += _judge_bundle(key, path, now, within)
@@ -94,8 +94,8 @@ def covers(facts: CertificateFacts, host: str) -> bool:
     except ValueError:
         name = host.lower().rstrip(".")
         wild = "*." + name.partition(".")[2]
-        return any(one.lower() in (name, wild) for one in facts.dns_names)
-    return any(ipaddress.ip_address(one) == address for one in facts.addresses)
+        return any(dns_name.lower() in (name, wild) for dns_name in facts.dns_names)
+    return any(ipaddress.ip_address(listed) == address for listed in facts.addresses)
 
 
 def _sections(config: Config) -> list[_Section]:
@@ -131,10 +131,10 @@ def _judge_section(section: _Section, now: datetime, within: timedelta) -> Itera
     yield from _judge_kinds(pairs)
     by_name: dict[str, CertificateFacts] = {}
     for name, key in names_of(tls, where):
-        one: list[CertificateFacts] = []
-        yield from _judge_pair(tls.sni[name], key, now, within, [], one)
-        if one:
-            by_name[name] = one[0]
+        chain: list[CertificateFacts] = []
+        yield from _judge_pair(tls.sni[name], key, now, within, [], chain)
+        if chain:
+            by_name[name] = chain[0]
     if leaves:
         yield from _judge_names(section, leaves, by_name)
     if tls.ca_path is not None:
@@ -174,7 +174,7 @@ def _judge_pair(
         return
     if facts[0].extended_key_usage and "serverAuth" not in facts[0].extended_key_usage:
         yield Finding(key, path, PROBLEM, "its purpose is not that of a server (extendedKeyUsage serverAuth)")
-    strict = [f"certificate {one.dates.place + 1}: {text}" for one in facts for text in one.problems]
+    strict = [f"certificate {fact.dates.place + 1}: {text}" for fact in facts for text in fact.problems]
     if strict:
         yield Finding(key, path, WARNING, f"strict clients refuse it: {'; '.join(strict)}")
     yield _ends(key, path, facts, now, within)
@@ -227,13 +227,13 @@ def _judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Ite
     except CertificateFileError as error:
         yield Finding(key, path, PROBLEM, str(error).removeprefix(f"{path}: "))
         return
-    in_force = [one for one in facts if one.dates.not_before <= now < one.dates.not_after]
-    for one in facts:
-        if one not in in_force:
+    in_force = [fact for fact in facts if fact.dates.not_before <= now < fact.dates.not_after]
+    for fact in facts:
+        if fact not in in_force:
             verdict = WARNING if in_force else PROBLEM
-            yield Finding(key, path, verdict, f"{one.subject} is not valid now (to {_day(one)}): remove it")
-        elif one.subject == one.issuer and not one.authority:
-            yield Finding(key, path, WARNING, f"{one.subject} is not marked as an authority")
+            yield Finding(key, path, verdict, f"{fact.subject} is not valid now (to {_day(fact)}): remove it")
+        elif fact.subject == fact.issuer and not fact.authority:
+            yield Finding(key, path, WARNING, f"{fact.subject} is not marked as an authority")
     if in_force:
         yield _ends(key, path, in_force, now, within)
 
@@ -256,12 +256,12 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[Finding]
             yield Finding(key, path, PROBLEM, str(error))
         return
     for authority in authorities:
-        if not any(one.is_of(authority) for one in lists):
+        if not any(crl.is_of(authority) for crl in lists):
             name = authority.subject.rfc4514_string()
             yield Finding(key, path, WARNING, f"has no list of {name}: its certificates are not checked")
-    for one in lists:
-        if not any(one.is_of(authority) for authority in authorities):
-            yield Finding(key, path, WARNING, f"the list of {one.issuer} is of no authority in ca_path")
+    for crl in lists:
+        if not any(crl.is_of(authority) for authority in authorities):
+            yield Finding(key, path, WARNING, f"the list of {crl.issuer} is of no authority in ca_path")
     verdict_when_expired = PROBLEM if tls.crl_expired == "reject" else WARNING
     for facts in revocation_list_facts(path):
         ends = facts.next_update or now
@@ -312,7 +312,7 @@ def _handshake_problem(serving: ssl.SSLContext, trusting: ssl.SSLContext, host: 
 def _ends(
     key: str, path: Path, facts: Iterable[CertificateFacts], now: datetime, within: timedelta
 ) -> Finding:
-    first = min(facts, key=lambda one: one.dates.not_after)
+    first = min(facts, key=lambda fact: fact.dates.not_after)
     soon = first.dates.not_after - now <= within
     text = f"counts to {_day(first)} ({first.subject})"
     return Finding(key, path, WARNING if soon else OK, text)
@@ -337,6 +337,6 @@ def _other_authorities(value: BaseModel, where: str = "") -> Iterator[tuple[str,
         elif isinstance(inner, BaseModel):
             yield from _other_authorities(inner, key)
         elif isinstance(inner, list | tuple):
-            for number, one in enumerate(inner):
-                if isinstance(one, BaseModel):
-                    yield from _other_authorities(one, f"{key}[{number}]")
+            for number, item in enumerate(inner):
+                if isinstance(item, BaseModel):
+                    yield from _other_authorities(item, f"{key}[{number}]")

@@ -17,7 +17,8 @@ Name = tuple[frozenset[tuple[str, str]], ...]
 def comparable(name: x509.Name) -> Name:
     """The name as RFC 5280 7.1 compares it: letter case and runs of spaces mean nothing."""
     return tuple(
-        frozenset((one.oid.dotted_string, _folded(one.value)) for one in relative) for relative in name.rdns
+        frozenset((attribute.oid.dotted_string, _folded(attribute.value)) for attribute in relative)
+        for relative in name.rdns
     )
 
 

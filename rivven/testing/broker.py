@@ -252,7 +252,7 @@ class Broker(FaultsOnDemand):
 
         reader = RecordReader(self.connection(), [topic], start=Start("earliest"), to_the_end=True)
         try:
-            return [one for one in reader if one.offset >= begin.get(one.partition, 0)]
+            return [record for record in reader if record.offset >= begin.get(record.partition, 0)]
         finally:
             reader.close()
 

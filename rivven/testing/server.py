@@ -56,7 +56,7 @@ def main(arguments: list[str]) -> int | str:
         setattr(module, name, kin)
     files = directory / "rivven.json", directory / "ready.json"
     code = run(["server", "--config", str(files[0]), "--ready-file", str(files[1])])
-    if any(one.orphaned for one in brokers):
+    if any(broker.orphaned for broker in brokers):
         shutil.rmtree(directory, ignore_errors=True)
     return code
 

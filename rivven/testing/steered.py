@@ -148,7 +148,7 @@ class SteeredBroker(Broker):
     # -- what happens once -----------------------------------------------------------------------------------
 
     async def _cut(self) -> dict[str, Any]:
-        listeners = [one for one in self._network.listeners if isinstance(one, FaultyListener)]
+        listeners = [listener for listener in self._network.listeners if isinstance(listener, FaultyListener)]
         return {"cut": sum(listener.cut() for listener in listeners)}
 
     async def _rebalance(self, group: str) -> dict[str, Any]:

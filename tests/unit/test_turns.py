@@ -3,12 +3,12 @@
 import asyncio
 import itertools
 
-from rivven.turns import Turns, this_turn
+from rivven.turns import Scheduler, this_turn
 
 PIECES = 5
 
 
-async def work(turns: Turns, whose: str, done: list[str], pieces: int = PIECES) -> None:
+async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIECES) -> None:
     turn = turns.begin(whose)
     for _ in range(pieces):
         await turn.next()
@@ -16,7 +16,7 @@ async def work(turns: Turns, whose: str, done: list[str], pieces: int = PIECES) 
 
 
 async def test_one_piece_is_done_in_each_turn_of_the_loop_and_principals_take_turns() -> None:
-    turns, done, seen = Turns(seconds=0), list[str](), list[int]()
+    turns, done, seen = Scheduler(seconds=0), list[str](), list[int]()
     many = [asyncio.ensure_future(work(turns, "greedy", done)) for _ in range(20)]
     one = asyncio.ensure_future(work(turns, "modest", done))
     while not one.done():
@@ -29,7 +29,7 @@ async def test_one_piece_is_done_in_each_turn_of_the_loop_and_principals_take_tu
 
 
 async def test_who_gave_up_holds_up_nobody() -> None:
-    turns, done = Turns(seconds=0), list[str]()
+    turns, done = Scheduler(seconds=0), list[str]()
     gone = asyncio.ensure_future(work(turns, "a", done))
     stays = asyncio.ensure_future(work(turns, "b", done))
     await asyncio.sleep(0)
@@ -39,10 +39,10 @@ async def test_who_gave_up_holds_up_nobody() -> None:
 
 
 async def test_a_short_piece_is_not_over_and_waiting_for_something_else_begins_another() -> None:
-    turn = Turns(seconds=60).begin()
+    turn = Scheduler(seconds=60).begin()
     assert this_turn() is turn
     assert not turn.over() and turn.pieces == 1
-    hurried = Turns(seconds=0).begin()
+    hurried = Scheduler(seconds=0).begin()
     assert hurried.over()
     await hurried.next()
     assert hurried.pieces == 2 and hurried.busy_s < 1
@@ -51,7 +51,7 @@ async def test_a_short_piece_is_not_over_and_waiting_for_something_else_begins_a
 
 
 async def test_a_generator_runs_to_its_value_and_slices_keep_the_order() -> None:
-    turn = Turns(seconds=0).begin()
+    turn = Scheduler(seconds=0).begin()
 
     def steps():
         for _ in range(3):

@@ -170,7 +170,9 @@ class AuthzRoutes:
         if query.address:
             changed["host"] = query.address
         subject = replace(subject, **changed) if changed else subject
-        accounts = [self._explainer.explain(subject, one) for one in _question(query.action, query.resource)]
+        accounts = [
+            self._explainer.explain(subject, action) for action in _question(query.action, query.resource)
+        ]
         return ExplainAnswer(
             principal=_name(subject),
             groups=list(subject.groups),
@@ -179,8 +181,8 @@ class AuthzRoutes:
             address=subject.host,
             action=query.action,
             resource=query.resource,
-            allowed=all(one.explanation.decision.allowed for one in accounts),
-            operations=[_operation(one) for one in accounts],
+            allowed=all(account.explanation.decision.allowed for account in accounts),
+            operations=[_operation(account) for account in accounts],
         )
 
     async def who_can(self, call: AdminRequest) -> WhoCanAnswer:
@@ -191,7 +193,7 @@ class AuthzRoutes:
         holders = []
         for number, member in enumerate(candidates[:CANDIDATES_MAX], start=1):
             try:
-                decisions = [self._explainer.holds(member, one, query.address) for one in actions]
+                decisions = [self._explainer.holds(member, action, query.address) for action in actions]
             except WordError:
                 continue  # a rule may name a principal no session can have
             if all(decision.allowed for decision in decisions):
@@ -212,17 +214,17 @@ class AuthzRoutes:
         subject = self._subject(call, query.principal)
         effects: list[EffectInfo] = []
         complete = True
-        for one in self._explainer.effects(subject):
+        for effect in self._explainer.effects(subject):
             if len(effects) >= EFFECTS_MAX:
                 complete = False
                 break
             effects.append(
                 EffectInfo(
-                    effect=one.verdict.value,
-                    resource=one.resource,
-                    operation=one.operation,
-                    host=one.host,
-                    via=one.via,
+                    effect=effect.verdict.value,
+                    resource=effect.resource,
+                    operation=effect.operation,
+                    host=effect.host,
+                    via=effect.via,
                 )
             )
         return ShowAnswer(
@@ -313,9 +315,12 @@ def _operation(account: Account) -> OperationInfo:
         decided_by=decision.engine if decision.verdict is not Verdict.NO_OPINION else "",
         rule=decision.rule,
         reason=decision.reason,
-        verdicts=[_verdict(name, one) for name, one in found.verdicts],
-        denials=[_verdict(one.engine, one) for one in account.denials],
-        remedies=[RemedyInfo(kind=one.kind, text=one.text, command=one.command) for one in account.remedies],
+        verdicts=[_verdict(name, verdict) for name, verdict in found.verdicts],
+        denials=[_verdict(denial.engine, denial) for denial in account.denials],
+        remedies=[
+            RemedyInfo(kind=remedy.kind, text=remedy.text, command=remedy.command)
+            for remedy in account.remedies
+        ],
     )
 
 

@@ -99,7 +99,7 @@ def routes(broker: BrokerView) -> list[Route]:
         )
 
     async def listeners(call: AdminRequest) -> Listing[ListenerInfo]:
-        return page(broker.listeners(), lambda one: one.name, _listener, call.query)
+        return page(broker.listeners(), lambda topic: topic.name, _listener, call.query)
 
     async def certificates(call: AdminRequest) -> Listing[CertificateInfo]:
         found = broker.certificates()
@@ -155,20 +155,20 @@ async def whoami(call: AdminRequest) -> Caller:
     )
 
 
-def _listener(one: ListenerView) -> ListenerInfo:
+def _listener(view: ListenerView) -> ListenerInfo:
     return ListenerInfo(
-        name=one.name,
-        address=one.address,
-        protocol=one.protocol,
-        mechanisms=list(one.mechanisms),
-        connections=one.connections,
+        name=view.name,
+        address=view.address,
+        protocol=view.protocol,
+        mechanisms=list(view.mechanisms),
+        connections=view.connections,
     )
 
 
 def _certificate(key: str, chain: Sequence[bytes]) -> CertificateInfo:
     """What new connections are shown; the file may hold another one by now that is refused."""
     try:
-        periods = [validity(one) for one in chain]
+        periods = [validity(certificate) for certificate in chain]
     except MalformedCertificate as error:
         raise Problem(500, f"{key}: {error}") from None
     return CertificateInfo(

@@ -57,7 +57,7 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
 
     @needs_keys
     async def certificates(keys: KeyService, call: AdminRequest) -> Listing[CertificateInfo]:
-        return page(await keys.certificates(), lambda one: one.id, _certificate, call.query)
+        return page(await keys.certificates(), lambda erasure: erasure.id, _certificate, call.query)
 
     @needs_keys
     async def certificate(keys: KeyService, call: AdminRequest) -> Raw:

@@ -173,7 +173,7 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
         return KeysInfo(
             provider=found.provider,
             newest_percent=found.newest_percent,
-            keys=[_kek(one) for one in found.keks],
+            keys=[_kek(kek) for kek in found.keks],
             plain_segments=plain.segments,
             plain_bytes=plain.stored_bytes,
             running=None
@@ -189,11 +189,11 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
 
     @needs_keys
     async def topics(keys: KeyService, call: AdminRequest) -> Listing[TopicKeysInfo]:
-        return page((await keys.inventory()).topics, lambda one: one.topic, _topic, call.query)
+        return page((await keys.inventory()).topics, lambda status: status.topic, _topic, call.query)
 
     @needs_keys
     async def progress(keys: KeyService, call: AdminRequest) -> Listing[ProgressInfo]:
-        return page(keys.progress(), lambda one: one.topic, _progress, call.query)
+        return page(keys.progress(), lambda status: status.topic, _progress, call.query)
 
     describe = Permission(Operation.DESCRIBE)
     return [
@@ -353,12 +353,12 @@ def _topic(use: TopicKeyUse) -> TopicKeysInfo:
     )
 
 
-def _progress(one: RewriteProgress) -> ProgressInfo:
+def _progress(progress: RewriteProgress) -> ProgressInfo:
     return ProgressInfo(
-        topic=one.topic,
-        topic_id=str(one.topic_id),
-        done_bytes=one.done_bytes,
-        left_bytes=one.left_bytes,
-        finished=one.finished,
-        problem=one.problem,
+        topic=progress.topic,
+        topic_id=str(progress.topic_id),
+        done_bytes=progress.done_bytes,
+        left_bytes=progress.left_bytes,
+        finished=progress.finished,
+        problem=progress.problem,
     )

@@ -46,8 +46,8 @@ def page(
 ) -> Listing[Item]:
     """The page of `sources` that `query` asks for; only what is shown is turned into an item by `show`."""
     wanted = query.limit + 1
-    chosen = heapq.nsmallest(wanted, (one for one in sources if key(one) > query.after), key=key)
+    chosen = heapq.nsmallest(wanted, (source for source in sources if key(source) > query.after), key=key)
     shown = chosen[: query.limit]
     return Listing(
-        items=[show(one) for one in shown], next=key(shown[-1]) if len(chosen) > query.limit else None
+        items=[show(item) for item in shown], next=key(shown[-1]) if len(chosen) > query.limit else None
     )

@@ -28,8 +28,10 @@ def routes(chain: AuthorizerChain) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
         engines = chain.engines.values()
-        found = [one for engine in engines if isinstance(engine, CedarAuthorizer) for one in engine.policies]
-        return page(found, lambda one: one.id, _shown, call.query)
+        found = [
+            policy for engine in engines if isinstance(engine, CedarAuthorizer) for policy in engine.policies
+        ]
+        return page(found, lambda policy: policy.id, _shown, call.query)
 
     return [
         Route(

@@ -133,9 +133,9 @@ def from_validation(errors: Sequence[Any]) -> Problem:
     """The problem of a body or query that is not what the route takes (pydantic's list of errors)."""
     fields = [
         FieldProblem(
-            field=".".join(str(part) for part in one.get("loc", ())),
-            reason=str(one.get("msg", "is wrong")).removeprefix("Value error, "),
+            field=".".join(str(part) for part in error.get("loc", ())),
+            reason=str(error.get("msg", "is wrong")).removeprefix("Value error, "),
         )
-        for one in errors
+        for error in errors
     ]
     return Problem(422, "the request is not what this route takes", fields=fields)

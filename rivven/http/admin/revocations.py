@@ -80,7 +80,7 @@ def routes(metadata: MetadataService) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[RevocationInfo]:
         entries = metadata.image.of(Revocations).entries()
-        return page(entries, lambda one: one.id, _shown, call.query)
+        return page(entries, lambda revocation: revocation.id, _shown, call.query)
 
     async def revoke(call: AdminRequest) -> RevocationInfo:
         return _shown(await metadata.submit(Revoke(_entry(call.body, call.now_ms))))

@@ -96,11 +96,15 @@ class RoleRoutes:
 
     async def members(self, call: AdminRequest) -> Listing[MemberInfo]:
         name = self._find(call.path["name"]).name
-        found = {one.member: one for one in reversed(self._roles.bindings()) if one.role == name}
+        found = {
+            binding.member: binding for binding in reversed(self._roles.bindings()) if binding.role == name
+        }
         return page(
             found.values(),
-            lambda one: _word(one.member),
-            lambda one: MemberInfo(member=_word(one.member), source=one.source, where=one.where),
+            lambda binding: _word(binding.member),
+            lambda binding: MemberInfo(
+                member=_word(binding.member), source=binding.source, where=binding.where
+            ),
             call.query,
         )
 
@@ -131,11 +135,15 @@ class RoleRoutes:
             raise Problem(422, str(error)) from None
         changed = await self._metadata.submit(RevokeRole(name, (member,)))
         if not changed:
-            held = [one for one in self._roles.bindings() if (one.role, one.member) == (name, principal)]
+            held = [
+                binding
+                for binding in self._roles.bindings()
+                if (binding.role, binding.member) == (name, principal)
+            ]
             if held:
                 raise Problem(409, f"{member} has the role by a file: {held[0].where or held[0].source}")
             raise not_found(f"{member} does not have the role {name}")
-        return ChangedMembers(changed=[_word(one) for one in changed])
+        return ChangedMembers(changed=[_word(member) for member in changed])
 
     def _find(self, name: str) -> Role:
         role = self._roles.find(name)
@@ -152,7 +160,9 @@ class RoleRoutes:
 
     async def _put(self, name: str, body: NewRole | RoleChange, *, replace: bool) -> RoleInfo:
         self._check_dynamic(name)
-        permits = tuple(Permit(one.resource, tuple(one.actions)) for one in body.permissions)
+        permits = tuple(
+            Permit(permission.resource, tuple(permission.actions)) for permission in body.permissions
+        )
         await self._metadata.submit(PutRole(DynamicRole(name, permits, body.description), replace))
         return _shown(self._find(name))
 
@@ -241,7 +251,11 @@ def _changing(on: RoleRoutes) -> list[Route]:
 
 def _permissions(call: AdminRequest) -> dict[str, list[str]]:
     """What a role is to let through, for the audit log: ``topic:orders-*:produce,describe``."""
-    return {"permissions": [f"{one.resource}:{','.join(one.actions)}" for one in call.body.permissions]}
+    return {
+        "permissions": [
+            f"{permission.resource}:{','.join(permission.actions)}" for permission in call.body.permissions
+        ]
+    }
 
 
 def _shown(role: Role) -> RoleInfo:

@@ -32,7 +32,7 @@ def routes(sessions: Sessions) -> list[Route]:
     """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[SessionInfo]:
-        return page(sessions.all(), lambda one: one.id, _shown, call.query)
+        return page(sessions.all(), lambda session: session.id, _shown, call.query)
 
     async def kill(call: AdminRequest) -> None:
         by = f"ended by {call.subject.principal}"

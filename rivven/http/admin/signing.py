@@ -65,7 +65,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
 
     async def public_keys(call: AdminRequest) -> PublicKeysInfo:
         found = await signers.public_keys(call.path["name"])
-        return PublicKeysInfo(items=[_public(one) for one in found])
+        return PublicKeysInfo(items=[_public(key) for key in found])
 
     async def rotate_signing(call: AdminRequest) -> PublicKeyInfo:
         return _public(await signers.rotate(call.path["name"]))

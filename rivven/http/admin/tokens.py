@@ -105,7 +105,7 @@ class TokenRequest(BaseModel):
     def _is_a_scope(cls, scope: list[str] | None) -> list[str] | None:
         if scope is None:
             return None
-        if any(len(one) > SCOPE_CHARACTERS_MAX for one in scope):
+        if any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope):
             raise ValueError(f"an entry has at most {SCOPE_CHARACTERS_MAX} characters")
         try:
             return list(parse_scope(scope))
@@ -115,7 +115,7 @@ class TokenRequest(BaseModel):
     @field_validator("allowed_cidrs")
     @classmethod
     def _are_ranges(cls, ranges: list[str]) -> list[str]:
-        return [canonical_range(one) for one in ranges]
+        return [canonical_range(network) for network in ranges]
 
 
 class RotationRequest(BaseModel):
@@ -139,9 +139,11 @@ def routes(tokens: TokenService) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()
-        wanted = [one for one in tokens.all() if call.query.owner in ("", str(one.owner))]
+        wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
         seen = await visible_tokens(call.access, wanted)
-        return page(seen, lambda one: one.token_id, lambda one: _shown(one, tokens.now_ms()), call.query)
+        return page(
+            seen, lambda token: token.token_id, lambda token: _shown(token, tokens.now_ms()), call.query
+        )
 
     async def show(call: AdminRequest) -> TokenInfo:
         return _shown(await _seen(call, tokens), tokens.now_ms())
@@ -280,7 +282,7 @@ def _shown(token: Token, now_ms: int) -> TokenInfo:
         state=token.state(now_ms),
         scope=None if token.scope is None else list(token.scope),
         allowed_cidrs=list(token.allowed_cidrs),
-        renewers=[str(one) for one in token.renewers],
+        renewers=[str(renewer) for renewer in token.renewers],
         version=token.version,
         issued_at_ms=token.issued_at_ms,
         expires_at_ms=token.expires_at_ms,

@@ -58,7 +58,7 @@ def read_certificate(der: bytes) -> ClientCertificate:
         return ClientCertificate(
             CertificateNames(
                 distinguished_name(subject),
-                tuple(_text(one) for one in subject.get_attributes_for_oid(NameOID.COMMON_NAME)),
+                tuple(_text(attribute) for attribute in subject.get_attributes_for_oid(NameOID.COMMON_NAME)),
                 dns_names,
                 uris,
             ),

@@ -62,7 +62,7 @@ class Decoys:
         changes the decoys that use it and no others.
         """
         name = user.encode("utf-8", errors="surrogatepass")
-        shape = max(self._shapes, key=lambda one: self._derive(b"shape %d %d" % one, name, 8))
+        shape = max(self._shapes, key=lambda shape: self._derive(b"shape %d %d" % shape, name, 8))
         shape = like or shape
         what = mechanism.value.encode()
         return ScramVerifier(
@@ -81,7 +81,7 @@ class Decoys:
         name = user.encode("utf-8", errors="surrogatepass")
         scram = self.verifier(user, ScramMechanism.SCRAM_SHA_256)
         kinds: list[Argon2Shape | None] = [None, *argon2[:SHAPES_MAX]]
-        kind = max(kinds, key=lambda one: self._derive(b"kind %s" % repr(one).encode(), name, 8))
+        kind = max(kinds, key=lambda kind: self._derive(b"kind %s" % repr(kind).encode(), name, 8))
         if kind is None:
             return ScramPassword(scram)
         salt, tag = self._derive(b"argon2 salt", name, 16), self._derive(b"argon2 tag", name, 32)

@@ -46,14 +46,14 @@ class Issuers:
     def replace(self, trusted: Sequence[TrustedIssuer]) -> None:
         """Trust these and no others from now on; tells `on_change` if that is a change."""
         before = self._trusted
-        if [one for one, _ in before.values()] == list(trusted):
+        if [issuer for issuer, _ in before.values()] == list(trusted):
             return
         self.version += 1
         self._trusted = {}
-        for one in trusted:
-            known = before.get(one.issuer)
-            revision = known[1] if known is not None and known[0] == one else self.version
-            self._trusted[one.issuer] = (one, revision)
+        for issuer in trusted:
+            known = before.get(issuer.issuer)
+            revision = known[1] if known is not None and known[0] == issuer else self.version
+            self._trusted[issuer.issuer] = (issuer, revision)
         for changed in self.on_change:
             changed()
 
@@ -68,9 +68,9 @@ class Issuers:
     def group_roles(self) -> list[tuple[str, str, str]]:
         """(group with its prefix, role, issuer) for every group that has a role."""
         return [
-            (one.group_name(group), role, one.issuer)
-            for one, _ in self._trusted.values()
-            for group, role in one.group_roles
+            (issuer.group_name(group), role, issuer.issuer)
+            for issuer, _ in self._trusted.values()
+            for group, role in issuer.group_roles
         ]
 
     def problem_of(self, credential: Credential) -> str | None:

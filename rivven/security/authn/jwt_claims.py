@@ -79,7 +79,7 @@ def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> I
 
 def _check_audience(audience: object, issuer: TrustedIssuer) -> None:
     named = [audience] if isinstance(audience, str) else audience
-    if not isinstance(named, list) or not all(isinstance(one, str) for one in named):
+    if not isinstance(named, list) or not all(isinstance(name, str) for name in named):
         raise ClaimRefused("aud: missing, or neither a text nor a list of texts")
     if issuer.audiences.isdisjoint(named):
         raise ClaimRefused(f"aud: {shown(audience)} names no accepted audience")

@@ -121,10 +121,12 @@ class TokenAuthentication:
         # An unknown id is compared as well: the time must not tell which ids exist.
         stored = token.secrets(now_ms) if token is not None else ()
         matching = None
-        for version, one in stored or ((0, None),):
-            digest = digests.get(one.key_id if one is not None else self._keys.key_id, b"")
-            same = hmac.compare_digest(digest, one.digest if one is not None else bytes(len(digest)))
-            if same and one is not None:
+        for version, secret_hash in stored or ((0, None),):
+            digest = digests.get(secret_hash.key_id if secret_hash is not None else self._keys.key_id, b"")
+            same = hmac.compare_digest(
+                digest, secret_hash.digest if secret_hash is not None else bytes(len(digest))
+            )
+            if same and secret_hash is not None:
                 matching = version
         if token is None:
             return Rejected(f"unknown API token {token_id}")
@@ -133,7 +135,7 @@ class TokenAuthentication:
         return self._identity(token, matching, host, now_ms)
 
     def _mismatch(self, token: StoredToken, stored: Sequence[tuple[int, StoredSecret]]) -> str:
-        if all(one.key_id not in self._keys.key_ids for _, one in stored):
+        if all(secret_hash.key_id not in self._keys.key_ids for _, secret_hash in stored):
             return f"API token {token.token_id} was hashed with another token-hash.key than this one"
         return f"wrong secret of API token {token.token_id}"
 
@@ -148,7 +150,7 @@ class TokenAuthentication:
         if token is None or token.state(now_ms) != "active":
             return []
         found = (secret.verifier(mechanism) for _, secret in token.secrets(now_ms))
-        return [one for one in found if one is not None]
+        return [token for token in found if token is not None]
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
         """What a login with an unknown id is asked to satisfy, always the same for the same id."""
@@ -260,7 +262,7 @@ def in_ranges(host: str, cidrs: Iterable[str]) -> bool:
         address = ipaddress.ip_address(canonical_host(host))
     except ValueError:
         return False
-    return any(address in ipaddress.ip_network(one) for one in ranges)
+    return any(address in ipaddress.ip_network(network) for network in ranges)
 
 
 def canonical_range(text: str) -> str:

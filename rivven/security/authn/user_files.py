@@ -111,19 +111,19 @@ class _Reading:
             else:
                 scram = self._checked(path, parse_verifier, text)
                 verifiers += [scram] if scram is not None else []
-        kinds = [one.mechanism for one in verifiers]
+        kinds = [verifier.mechanism for verifier in verifiers]
         if len(passwords) > 1 or len(set(kinds)) < len(kinds):
             self._refuse(path, "one hash of each kind")
         return tuple(verifiers), tuple(passwords)
 
     def _names(self, value: Any, path: KeyPath) -> tuple[str, ...]:
-        if not isinstance(value, list) or not all(isinstance(one, str) for one in value):
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             self._refuse(path, "must be a list of names")
             return ()
         if len(value) > NAMES_PER_USER_MAX:
             self._refuse(path, f"at most {NAMES_PER_USER_MAX} names")
-        for one in value:
-            if not one or one != one.strip() or not one.isprintable() or one == "*":
+        for item in value:
+            if not item or item != item.strip() or not item.isprintable() or item == "*":
                 self._refuse(path, "a name is printable, has no space at its ends and is not *")
         return tuple(sorted(set(value)))
 

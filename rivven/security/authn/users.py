@@ -146,17 +146,17 @@ class Users:
         """What a SCRAM login is checked against; None also for a disabled user."""
         known, counts = self._looked_up(name)
         found = None
-        for one in known.verifiers:
-            if one.mechanism is mechanism:
-                found = one
+        for verifier in known.verifiers:
+            if verifier.mechanism is mechanism:
+                found = verifier
         return found if counts else None
 
     def scram_shape(self, name: str) -> tuple[int, int] | None:
         """Iterations and salt length of a user's first SCRAM verifier; None also for a disabled user."""
         known, counts = self._looked_up(name)
         shape = None
-        for one in known.verifiers[:1]:
-            shape = one.iterations, len(one.salt)
+        for verifier in known.verifiers[:1]:
+            shape = verifier.iterations, len(verifier.salt)
         return shape if counts else None
 
     def _looked_up(self, name: str) -> tuple[FileUser | StoredUser, bool]:
@@ -242,7 +242,9 @@ class Users:
             same = before is not None and before.secrets == user.secrets
             versions[name] = self._file_versions[name] if same else self._generation
         self._file, self._file_versions = dict(users), versions
-        self.argon2 = tuple(sorted({one.shape for user in users.values() for one in user.passwords}))
+        self.argon2 = tuple(
+            sorted({password.shape for user in users.values() for password in user.passwords})
+        )
         self.changed()
 
     def changed(self) -> None:
@@ -268,4 +270,4 @@ _NAMES_SHOWN_MAX = 10
 
 
 def _shapes(verifiers: Sequence[ScramVerifier]) -> tuple[tuple[ScramMechanism, int], ...]:
-    return tuple((one.mechanism, one.iterations) for one in verifiers)
+    return tuple((verifier.mechanism, verifier.iterations) for verifier in verifiers)

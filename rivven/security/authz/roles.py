@@ -262,8 +262,8 @@ class RoleDirectory:
         made.roles.update((role.name, role) for role in self._file.roles)
         for binding in (*self._file.bindings, *self._of_issuers):
             made.members.setdefault(binding.member, {})[binding.role] = None
-        for one in made.roles.values():
-            for rule, place in rules_of(f"Role:{one.name}", one.permits, one.place):
+        for defined in made.roles.values():
+            for rule, place in rules_of(f"Role:{defined.name}", defined.permits, defined.place):
                 made.rules.setdefault(rule, place)
         self._compiled = made
         self._rules = tuple(made.rules)

@@ -85,7 +85,7 @@ class _Reader:
 
     def texts(self, value: Any, path: Path) -> tuple[str, ...]:
         """`value` as a list of texts."""
-        if not isinstance(value, list) or not all(isinstance(one, str) for one in value):
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             raise self.problem(path, "must be a list of texts")
         return tuple(value)
 

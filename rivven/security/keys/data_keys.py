@@ -53,7 +53,7 @@ class DataKeys:
     def forget(self, topic_id: UUID) -> None:
         """Drop the keys of a topic."""
         with self._lock:
-            for header in [one for one in self._kept if one.topic_id == topic_id]:
+            for header in [cache_key for cache_key in self._kept if cache_key.topic_id == topic_id]:
                 del self._kept[header]
 
     def clear(self) -> None:

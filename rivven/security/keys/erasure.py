@@ -113,17 +113,17 @@ class Erasure:
     @property
     def plaintext_history(self) -> bool:
         """Whether records of the topic were ever stored unencrypted."""
-        return any(one.plaintext_history for one in self.partitions)
+        return any(partition.plaintext_history for partition in self.partitions)
 
     @property
     def names(self) -> tuple[str, ...]:
         """The named keys whose KEKs are replaced."""
-        return tuple(dict.fromkeys(one.name for one in self.old_keks))
+        return tuple(dict.fromkeys(kek.name for kek in self.old_keks))
 
     @property
     def old_ids(self) -> frozenset[str]:
         """The KEKs that must wrap nothing before any of them is destroyed."""
-        return frozenset(one.key_id for one in self.old_keks)
+        return frozenset(kek.key_id for kek in self.old_keks)
 
     @property
     def only_destroys(self) -> bool:
@@ -132,12 +132,12 @@ class Erasure:
 
     def ids_of(self, name: str) -> frozenset[str]:
         """The old KEKs of one named key."""
-        return frozenset(one.key_id for one in self.old_keks if one.name == name)
+        return frozenset(kek.key_id for kek in self.old_keks if kek.name == name)
 
     @property
     def pending_until_ms(self) -> int | None:
         """When the last old KEK will be gone; None when the provider confirmed all of them."""
-        return max((one.until_ms for one in self.old_keks if one.until_ms is not None), default=None)
+        return max((kek.until_ms for kek in self.old_keks if kek.until_ms is not None), default=None)
 
     def at(self, step: Step) -> Erasure:
         """The same with this step done."""
@@ -146,8 +146,8 @@ class Erasure:
     def with_destroyed(self, key_id: str, until_ms: int | None) -> Erasure:
         """The same after the provider's answer for one old KEK."""
         keks = tuple(
-            replace(one, done=True, until_ms=until_ms) if one.key_id == key_id else one
-            for one in self.old_keks
+            replace(kek, done=True, until_ms=until_ms) if kek.key_id == key_id else kek
+            for kek in self.old_keks
         )
         return replace(self, old_keks=keks)
 
@@ -155,7 +155,7 @@ class Erasure:
 def partition_of(index: int, plaintext_history: bool, segments: Iterable[ErasedSegment]) -> ErasedPartition:
     """One partition with its sums."""
     found = tuple(segments)
-    size = sum(one.stored_bytes for one in found)
+    size = sum(partition.stored_bytes for partition in found)
     return ErasedPartition(index, len(found), size, plaintext_history, found)
 
 
@@ -163,8 +163,8 @@ def with_formerly_plain(
     partition: ErasedPartition, known: Iterable[FormerlyPlain], more: int
 ) -> ErasedPartition:
     """The partition with what is known to have been in plain, without what still is."""
-    present = {one.base_offset for one in partition.segments if one.topic_key_id is None}
-    rewritten = tuple(one for one in known if one.base_offset not in present)
+    present = {segment.base_offset for segment in partition.segments if segment.topic_key_id is None}
+    rewritten = tuple(segment for segment in known if segment.base_offset not in present)
     return replace(
         partition,
         plaintext_history=partition.plaintext_history or bool(rewritten) or more > 0,
@@ -176,9 +176,9 @@ def with_formerly_plain(
 def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...]:
     """The partitions, without their lists of segments when the topic has too many of them."""
     found = tuple(partitions)
-    if sum(one.segment_count for one in found) <= SEGMENTS_LISTED_MAX:
+    if sum(partition.segment_count for partition in found) <= SEGMENTS_LISTED_MAX:
         return found
-    return tuple(replace(one, segments=()) for one in found)
+    return tuple(replace(partition, segments=()) for partition in found)
 
 
 def encode(erasure: Erasure) -> dict[str, Any]:
@@ -199,18 +199,20 @@ def decode(content: Mapping[str, Any]) -> Erasure:
         partitions = tuple(
             ErasedPartition(
                 **{
-                    **one,
-                    "segments": tuple(ErasedSegment(**each) for each in one["segments"]),
-                    "formerly_plain": tuple(FormerlyPlain(**each) for each in one.get("formerly_plain", ())),
+                    **partition,
+                    "segments": tuple(ErasedSegment(**each) for each in partition["segments"]),
+                    "formerly_plain": tuple(
+                        FormerlyPlain(**each) for each in partition.get("formerly_plain", ())
+                    ),
                 }
             )
-            for one in fields.pop("partitions")
+            for partition in fields.pop("partitions")
         )
         return Erasure(
             topic_id=UUID(fields.pop("topic_id")),
             partitions=partitions,
             topic_key_ids=tuple(fields.pop("topic_key_ids")),
-            old_keks=tuple(OldKek(**one) for one in fields.pop("old_keks")),
+            old_keks=tuple(OldKek(**kek) for kek in fields.pop("old_keks")),
             step=Step(fields.pop("step")),
             **fields,
         )

@@ -71,7 +71,7 @@ def completion_of(
 ) -> bytes:
     """The signed certificate that completes a `pending` one, whose fields it repeats, once the provider has
     destroyed the last key. The first one stays what it is: this one names it."""
-    keks = [{**one, "destroyed": True} for one in pending["key_encryption_keys"]]
+    keks = [{**key, "destroyed": True} for key in pending["key_encryption_keys"]]
     fields = {
         **pending,
         "certificate_id": certificate_id,
@@ -165,8 +165,8 @@ def _public_key(pem: bytes) -> Ed25519PublicKey:
 def _fields(erasure: Erasure) -> dict[str, Any]:
     assert erasure.finished_ms is not None, "a certificate is written when the keys are destroyed"
     until = erasure.pending_until_ms
-    partitions = [asdict(one) for one in erasure.partitions]
-    listed = all(len(one.segments) == one.segment_count for one in erasure.partitions)
+    partitions = [asdict(partition) for partition in erasure.partitions]
+    listed = all(len(partition.segments) == partition.segment_count for partition in erasure.partitions)
     return {
         "format": FORMAT,
         "version": VERSION,
@@ -184,11 +184,11 @@ def _fields(erasure: Erasure) -> dict[str, Any]:
         "key_encryption_keys": [
             {
                 "provider": erasure.provider,
-                "key_id": one.key_id,
-                "destroyed": one.until_ms is None,
-                "destroyed_from": None if one.until_ms is None else timestamp(one.until_ms),
+                "key_id": kek.key_id,
+                "destroyed": kek.until_ms is None,
+                "destroyed_from": None if kek.until_ms is None else timestamp(kek.until_ms),
             }
-            for one in erasure.old_keks
+            for kek in erasure.old_keks
         ],
         "plaintext_history": erasure.plaintext_history,
         "plaintext_history_accepted": erasure.accepted_plaintext,

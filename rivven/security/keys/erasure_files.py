@@ -98,7 +98,11 @@ class ErasureFiles:
                 return []
             names = self._files.list(self._certificates)
         ids = sorted(name.removesuffix(".json") for name in names if name.endswith(".json"))
-        found = [entry for one in ids[:CERTIFICATES_MAX] if (entry := self._entry(one)) is not None]
+        found = [
+            entry
+            for certificate_id in ids[:CERTIFICATES_MAX]
+            if (entry := self._entry(certificate_id)) is not None
+        ]
         self._entries = {entry.id: entry for entry in found}
         completed = {entry.completes: entry.id for entry in found if entry.completes}
         return [replace(entry, completed_by=completed.get(entry.id, "")) for entry in found]
@@ -136,7 +140,7 @@ class ErasureFiles:
             needed = (fields["topic"]["name"], fields["state"], fields["finished_at"])
         except (ValueError, KeyError, TypeError, RecursionError):
             return None
-        return fields if all(isinstance(one, str) for one in needed) else None
+        return fields if all(isinstance(certificate_id, str) for certificate_id in needed) else None
 
     def _path(self, certificate_id: str) -> str:
         return f"{self._certificates}/{certificate_id}.json"
@@ -153,7 +157,7 @@ class ErasureFiles:
             content: Any = json.loads(found[1])
             return {
                 int(partition): (
-                    tuple(FormerlyPlain(*map(int, one)) for one in part["listed"]),
+                    tuple(FormerlyPlain(*map(int, segment)) for segment in part["listed"]),
                     int(part["more"]),
                 )
                 for partition, part in content.items()
@@ -168,15 +172,15 @@ class ErasureFiles:
         changed = dict(known)
         for partition, segments in sorted(found.items()):
             listed, more = known.get(partition, ((), 0))
-            there = {(one.base_offset, one.end_offset) for one in listed}
-            new = [one for one in segments if (one.base_offset, one.end_offset) not in there]
+            there = {(segment.base_offset, segment.end_offset) for segment in listed}
+            new = [segment for segment in segments if (segment.base_offset, segment.end_offset) not in there]
             if new:
                 taken = new[: max(room, 0)]
                 room -= len(taken)
                 changed[partition] = ((*listed, *taken), more + len(new) - len(taken))
         if changed != known:
             content = {
-                str(partition): {"listed": [astuple(one) for one in listed], "more": more}
+                str(partition): {"listed": [astuple(segment) for segment in listed], "more": more}
                 for partition, (listed, more) in changed.items()
             }
             key_file.make_directory(self._files, self._plain)
@@ -187,7 +191,7 @@ class ErasureFiles:
         """Remove the lists of all topics but these. Raises KeyProviderError."""
         with disk_failures(self._plain):
             names = self._files.list(self._plain) if self._files.exists(self._plain) else []
-        kept = {str(one) for one in besides}
+        kept = {str(topic_id) for topic_id in besides}
         for name in names:
             if name.removesuffix(".tmp") not in kept:
                 key_file.remove(self._files, f"{self._plain}/{name}")
@@ -231,7 +235,9 @@ class ErasureFiles:
 def _names_keks(fields: dict[str, Any]) -> bool:
     """Whether a certificate lists keys that are yet to be destroyed."""
     try:
-        waiting = [one["key_id"] for one in fields["key_encryption_keys"] if not one["destroyed"]]
+        waiting = [key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]]
     except (KeyError, TypeError):
         return False
-    return bool(waiting) and all(isinstance(one, str) for one in (*waiting, fields.get("pending_until")))
+    return bool(waiting) and all(
+        isinstance(moment, str) for moment in (*waiting, fields.get("pending_until"))
+    )

@@ -55,7 +55,7 @@ class ErasureSigning:
         fields = verify(pending, pem).fields
         if fields["state"] != PENDING:
             raise CertificateRefused("it is not pending")
-        waiting = {one["key_id"] for one in fields["key_encryption_keys"] if not one["destroyed"]}
+        waiting = {key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]}
         if not waiting <= set(destroyed):
             raise CertificateRefused("it names other keys than those that are destroyed")
         key, key_id = self._present()
@@ -68,7 +68,7 @@ class ErasureSigning:
             old = sorted(self._secrets.public.all(ERASURE_SIGNING).items())
         return [
             current,
-            *(PublicKey(one, pem.decode("ascii"), False) for one, pem in old if one != current.key_id),
+            *(PublicKey(key, pem.decode("ascii"), False) for key, pem in old if key != current.key_id),
         ]
 
     def rotate(self) -> PublicKey:

@@ -337,7 +337,9 @@ class HeldTopics:
 
     async def _try_to_settle(self, topics: Sequence[HeldTopic]) -> None:
         # First and for all of them: a provider that is out of reach ends what follows.
-        await self.concurrently([one for one in topics if one.plain and one.only_sealed], self._allow_plain)
+        await self.concurrently(
+            [topic for topic in topics if topic.plain and topic.only_sealed], self._allow_plain
+        )
         try:
             unwritten = await self._look_at_the_disk(topics)
             with ExitStack() as until_settled:
@@ -425,7 +427,9 @@ def _former_names(topic: HeldTopic, key_name: str) -> tuple[str, ...]:
     stored = topic.stored
     if stored is None:
         return ()
-    former = tuple(one for one in dict.fromkeys((*stored.former_names, stored.key_name)) if one != key_name)
+    former = tuple(
+        name for name in dict.fromkeys((*stored.former_names, stored.key_name)) if name != key_name
+    )
     if len(former) > FORMER_NAMES_MAX:
         raise KeyRefused(
             f"{len(former)} other keys have wrapped those of the topic: set its encryption.key back"

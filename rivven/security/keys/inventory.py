@@ -100,22 +100,22 @@ class KeyInventory:
     @property
     def plain(self) -> Stored:
         """Segments stored unencrypted."""
-        return sum((one.plain for one in self.topics), NOTHING)
+        return sum((topic.plain for topic in self.topics), NOTHING)
 
     @property
     def newest_percent(self) -> float:
         """Sealed bytes whose topic key is wrapped by a current KEK, of all sealed bytes; without any bytes
         the same of the keys."""
-        total = sum(one.stored.stored_bytes for one in self.keks)
+        total = sum(kek.stored.stored_bytes for kek in self.keks)
         if total:
-            return percent(sum(one.stored.stored_bytes for one in self.keks if one.current), total)
-        keys = sum(one.topic_keys for one in self.keks)
-        return percent(sum(one.topic_keys for one in self.keks if one.current), keys)
+            return percent(sum(kek.stored.stored_bytes for kek in self.keks if kek.current), total)
+        keys = sum(kek.topic_keys for kek in self.keks)
+        return percent(sum(kek.topic_keys for kek in self.keks if kek.current), keys)
 
     @property
     def older_keys(self) -> int:
         """Topic keys that rewrapping would move."""
-        return sum(one.topic_keys for one in self.keks if not one.current)
+        return sum(kek.topic_keys for kek in self.keks if not kek.current)
 
 
 def take_inventory(

@@ -44,7 +44,7 @@ class Keks:
 
     def names(self) -> list[str]:
         """The named keys in use; "" is the configured default and always is."""
-        return list(dict.fromkeys(["", *(one.key_name for one in self._topic_keys.stored().values())]))
+        return list(dict.fromkeys(["", *(topic.key_name for topic in self._topic_keys.stored().values())]))
 
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
         """The KEKs that wrap something now, without what wraps one topic's keys."""
@@ -110,7 +110,9 @@ class Keks:
         made = await asyncio.to_thread(self.provider.rotate, name)
         await asyncio.to_thread(self._files.remember_keks, {made: name})
         stored = self._topic_keys.stored().values()
-        older = sum(len(one.key_ids) for one in stored if one.key_name == name and one.wrapped.key_id != made)
+        older = sum(
+            len(topic.key_ids) for topic in stored if topic.key_name == name and topic.wrapped.key_id != made
+        )
         _log.info("key %s: new KEK %s instead of %s", name or "(default)", made, previous or "none")
         return Rotated(name, made, previous, older)
 
@@ -122,7 +124,7 @@ class Keks:
 
     async def rewrap_all(self) -> RewrapReport:
         """As `rewrap`; what failed stands in the report. Raises KeyProviderError when nothing could begin."""
-        left = {one.wrapped.key_id: one.key_name for one in self._topic_keys.stored().values()}
+        left = {topic.wrapped.key_id: topic.key_name for topic in self._topic_keys.stored().values()}
         await asyncio.to_thread(self._files.remember_keks, {**left, self.metadata_kek: ""})
         return await self._topic_keys.rewrap()
 
@@ -130,7 +132,7 @@ class Keks:
         """Whether something is under another KEK than the current one of its name."""
         current = {name: info.key_id for name, infos in described.items() for info in infos if info.current}
         used = [("", self.metadata_kek)]
-        used += [(one.key_name, one.wrapped.key_id) for one in self._topic_keys.stored().values()]
+        used += [(topic.key_name, topic.wrapped.key_id) for topic in self._topic_keys.stored().values()]
         return any(kek != current.get(name, kek) for name, kek in used)
 
     def unavailable(self) -> dict[UUID, str]:

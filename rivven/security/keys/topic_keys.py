@@ -137,7 +137,9 @@ class TopicKeys:
 
     async def open_all(self, topic_ids: Iterable[UUID]) -> None:
         """Have the keys of topics that nobody hosts at hand, as far as the provider gives them."""
-        await self._held.settle([topic for one in topic_ids if not (topic := self._held.held(one)).settled])
+        await self._held.settle(
+            [topic for topic_id in topic_ids if not (topic := self._held.held(topic_id)).settled]
+        )
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
         """Header and sealer of a new segment, under the topic's newest key. Raises KeyUnavailable."""
@@ -259,7 +261,9 @@ class TopicKeys:
 
     def rewriting(self) -> list[UUID]:
         """Topics whose re-encryption was asked for and is not complete; survives a restart."""
-        return [one.topic_id for one in self._held.topics.values() if one.stored and one.stored.rewriting]
+        return [
+            topic.topic_id for topic in self._held.topics.values() if topic.stored and topic.stored.rewriting
+        ]
 
     async def set_rewriting(self, topic_id: UUID, asked: bool) -> None:
         """Remember durably that re-encryption was asked for, or is complete. Raises StorageFailed."""
@@ -325,8 +329,8 @@ class TopicKeys:
 
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
         """The KEKs that wrap something now, the metadata key too; without what wraps one topic's keys."""
-        stored = (one for one in self.stored().values() if one.topic_id != besides)
-        return {self._metadata_key.kek_id, *(one.wrapped.key_id for one in stored)}
+        stored = (topic for topic in self.stored().values() if topic.topic_id != besides)
+        return {self._metadata_key.kek_id, *(topic.wrapped.key_id for topic in stored)}
 
     @property
     def open_topics(self) -> int:
@@ -356,7 +360,7 @@ class TopicKeys:
         before = self.kek_ids()
         # All of them: a topic whose first key is just being wrapped holds its lock until that is stored.
         topics = list(self._held.topics.values())
-        newest = await self._newest_keks({one.stored.key_name for one in topics if one.stored})
+        newest = await self._newest_keks({topic.stored.key_name for topic in topics if topic.stored})
         moved = int(await self._held.run(partial(self._metadata_key.rewrap, self._provider)))
         unchanged = 1 - moved
         failed: list[str] = []

@@ -15,7 +15,7 @@ from rivven.metadata.token_records import Token, TokenOrigin, TokenSecret, Token
 from rivven.protocol import messages as m
 from rivven.security.authn.authenticator import Credential
 from rivven.tasks import Tasks
-from rivven.turns import Turns
+from rivven.turns import Scheduler
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, TokenWorld
 
@@ -140,6 +140,6 @@ async def test_many_owners_are_taken_in_turns(world: TokenWorld, handlers: Deleg
         )
         for number in range(2_000)
     ]
-    work = Turns(seconds=0).begin()
+    work = Scheduler(seconds=0).begin()
     await handlers.describe_delegation_token(world.context(), m.DescribeDelegationTokenRequest(owners=owners))
     assert work.pieces > 4

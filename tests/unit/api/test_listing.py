@@ -2,7 +2,7 @@
 
 from rivven.api.listing import NAMES_AT_ONCE, visible_names
 from rivven.testing.authorizers import AllowAll, DenyAll
-from rivven.turns import Turns
+from rivven.turns import Scheduler
 from rivven.types import Operation, ResourceType
 from tests.unit.api.requests import context
 
@@ -10,7 +10,7 @@ NAMES = [f"topic-{number}" for number in range(5 * NAMES_AT_ONCE)]
 
 
 async def test_all_names_are_asked_about_in_several_turns() -> None:
-    turn = Turns(seconds=0).begin()
+    turn = Scheduler(seconds=0).begin()
     access = context(authorizer=AllowAll()).access
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, NAMES) == set(NAMES)
     assert turn.pieces == 5

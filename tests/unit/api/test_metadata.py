@@ -13,7 +13,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_response, write_response
 from rivven.testing.authorizers import DenyAll
 from rivven.testing.files import Fault
-from rivven.turns import Turns
+from rivven.turns import Scheduler
 from rivven.types import Operation, ResourceType
 from tests.unit.api.administration import NODE, World
 from tests.unit.api.requests import context
@@ -106,7 +106,7 @@ async def test_an_answer_is_about_one_moment(world: World, named: bool) -> None:
     image = world.metadata.image
     handler = MetadataHandler(NODE, "cluster", lambda: image.view(), world.replicas, None)
     topics = [m.MetadataRequest.MetadataRequestTopic(name=name) for name in [*before, "later"]]
-    Turns(seconds=0).begin()
+    Scheduler(seconds=0).begin()
     request = m.MetadataRequest(topics=topics if named else None)
     answering = asyncio.ensure_future(handler.metadata(context(VERSION), request))
     await asyncio.sleep(0)

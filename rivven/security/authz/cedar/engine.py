@@ -120,8 +120,11 @@ class Rules:
     ) -> list[Decision]:
         """What `exactly` finds first, and everything else that refuses: what failed, and every forbid."""
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
-        failed = [self._failed(Outcome(errors=[one])) for one in sorted(outcome.errors)]
-        return [*failed, *(self._forbidden(Outcome(forbids=[one])) for one in sorted(outcome.forbids))]
+        failed = [self._failed(Outcome(errors=[error])) for error in sorted(outcome.errors)]
+        return [
+            *failed,
+            *(self._forbidden(Outcome(forbids=[policy_id])) for policy_id in sorted(outcome.forbids)),
+        ]
 
     def _failed(self, outcome: Outcome) -> Decision:
         name, reason = min(outcome.errors)

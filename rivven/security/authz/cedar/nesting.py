@@ -148,7 +148,9 @@ def joined(policy: dict[str, Any]) -> dict[str, Any]:
     clauses = policy["conditions"]
     if len(clauses) <= CHAIN_MAX:
         return policy
-    bodies = [one["body"] if one["kind"] == "when" else {"!": {"arg": one["body"]}} for one in clauses]
+    bodies = [
+        clause["body"] if clause["kind"] == "when" else {"!": {"arg": clause["body"]}} for clause in clauses
+    ]
     while len(bodies) > 1:
         bodies = [_both(*bodies[index : index + 2]) for index in range(0, len(bodies), 2)]
     return {**policy, "conditions": [{"kind": "when", "body": bodies[0]}]}
