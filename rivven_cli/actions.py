@@ -1,4 +1,4 @@
-"""The words of access rules on the command line, as `rivven.actions` defines them; refusals are usage errors.
+"""The words of access rules on the command line, as `core.actions` defines them; refusals are usage errors.
 
 Nothing is asked of a broker here.
 """
@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import click
 
-from rivven.actions import ACTIONS, CLUSTER, TYPE_WORDS, WordError, operation_of
-from rivven.actions import operations_for as operations_of_words
-from rivven.actions import parse_resource as parse_words
+from rivven.core.actions import ACTIONS, CLUSTER, TYPE_WORDS, WordError, operation_of
+from rivven.core.actions import operations_for as operations_of_words
+from rivven.core.actions import parse_resource as parse_words
 
 ALL = "*"
 

@@ -35,9 +35,9 @@ def hash_password(
 ) -> None:
     """Print what the users file takes as password_hash:
     $scram-sha-256$iterations$salt$stored-key$server-key, or $argon2id$..."""
+    from rivven.identity.passwords import hash_argon2id
+    from rivven.identity.passwords import hash_password as hashed
     from rivven.protocol.scram import ScramMechanism
-    from rivven.security.authn.passwords import hash_argon2id
-    from rivven.security.authn.passwords import hash_password as hashed
 
     password = typed_password(password_file)
     if argon2id:

@@ -15,10 +15,10 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 
 if TYPE_CHECKING:
-    from rivven.security.authz.cedar.engine import Rules
-    from rivven.security.authz.replay import Recorded
-    from rivven.security.authz.roles import FileRoles
-    from rivven.security.authz.trial import Candidate
+    from rivven.rights.cedar.engine import Rules
+    from rivven.rights.replay import Recorded
+    from rivven.rights.roles import FileRoles
+    from rivven.rights.trial import Candidate
     from rivven.types import AclBinding
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -92,8 +92,8 @@ def test(
 
     A test says principal, action, resource and what is expected: allow or deny. See docs/authorisation.md.
     """
-    from rivven.security.authz.policy_tests import TestsRefused, parse_tests, run_tests
-    from rivven.security.authz.roles import FileRoles
+    from rivven.rights.policy_tests import TestsRefused, parse_tests, run_tests
+    from rivven.rights.roles import FileRoles
 
     candidate = _candidate(policies, rbac, acls, roles, schema, no_roles=FileRoles())
     try:
@@ -148,7 +148,7 @@ def replay(
     from rivven.audit.events import AUTHORIZATION
     from rivven.audit.reading import EventFilter, events_of
     from rivven.log.files import OsFiles
-    from rivven.security.authz.replay import CANNOT_TELL, CHANGES, SAME, Replay
+    from rivven.rights.replay import CANNOT_TELL, CHANGES, SAME, Replay
 
     run = Replay(_candidate(policies, rbac, acls, roles, schema))
     wanted = EventFilter(event_type=AUTHORIZATION, since=moment_of(since, "since"))
@@ -197,10 +197,10 @@ def replay(
 def recorded(event: Mapping[str, Any]) -> Recorded:
     """The decision an audit event tells of. Raises ValueError for another event."""
     from rivven.audit.events import operation_of
-    from rivven.security.authz.authorizer import Action
-    from rivven.security.authz.cedar.engine import HOUR_MS, time_of
-    from rivven.security.authz.replay import Recorded
-    from rivven.security.authz.trial import Question
+    from rivven.rights.authorizer import Action
+    from rivven.rights.cedar.engine import HOUR_MS, time_of
+    from rivven.rights.replay import Recorded
+    from rivven.rights.trial import Question
     from rivven.types import Principal
 
     details = event.get("details")
@@ -250,7 +250,7 @@ def _candidate(
     no_roles: FileRoles | None = None,
 ) -> Candidate:
     """What the options name; `no_roles` stands where no roles file is given (None: roles are not known)."""
-    from rivven.security.authz.trial import Candidate
+    from rivven.rights.trial import Candidate
 
     if policies is None and rbac is None and acls is None:
         raise click.UsageError("Name what is tried: --policies DIR, --rbac FILE, --acls FILE, or several.")
@@ -266,10 +266,10 @@ def _candidate(
 
 
 def _rules(policies: Path, schema: Path | None) -> Rules:
-    from rivven.security.authz.cedar.binding import CedarMissing
-    from rivven.security.authz.cedar.book import PoliciesRefused
-    from rivven.security.authz.cedar.store import read_rules
-    from rivven.security.extensions import how_to_install
+    from rivven.core.extensions import how_to_install
+    from rivven.rights.cedar.binding import CedarMissing
+    from rivven.rights.cedar.book import PoliciesRefused
+    from rivven.rights.cedar.store import read_rules
 
     try:
         return read_rules(policies, schema)
@@ -280,7 +280,7 @@ def _rules(policies: Path, schema: Path | None) -> Rules:
 
 
 def _roles(path: Path) -> FileRoles:
-    from rivven.security.authz.roles_file import RolesFileProblem, parse_roles
+    from rivven.rights.roles_file import RolesFileProblem, parse_roles
 
     try:
         return parse_roles(path.read_bytes(), str(path))
@@ -289,7 +289,7 @@ def _roles(path: Path) -> FileRoles:
 
 
 def _acls(path: Path) -> tuple[AclBinding, ...]:
-    from rivven.security.authz.acl_file import AclFileProblem, parse_rules
+    from rivven.rights.acl_file import AclFileProblem, parse_rules
 
     try:
         return parse_rules(path.read_bytes(), str(path))

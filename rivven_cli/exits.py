@@ -8,7 +8,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 
 class Exit(IntEnum):
-    """Exit codes; 3 to 9 are also those of the server process (rivven.app.failures)."""
+    """Exit codes; 3 to 9 are also those of the server process (rivven.core.failures)."""
 
     OK = 0
     FAILED = 1

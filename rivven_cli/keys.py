@@ -81,8 +81,8 @@ def init(config_path: Path, output: str) -> None:
     encryption on does the same by itself.
     """
     config = load_config(config_path, False)
-    from rivven.app.failures import StartFailed
     from rivven.app.key_setup import make_keys
+    from rivven.core.failures import StartFailed
 
     try:
         made = make_keys(config)
@@ -305,7 +305,7 @@ def certificate(session: Session, id_: str, file: Path, output: str) -> None:
 @output_option
 def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     """Check an erasure certificate, without a broker. Ends with code 16 when it proves nothing."""
-    from rivven.security.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify
+    from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify
 
     try:
         with file.open("rb") as opened:

@@ -21,7 +21,7 @@ password_file_option = click.option(
 
 def typed_password(file: Path | None) -> str:
     """The password from a file or the terminal, checked for complexity; raises UsageError."""
-    from rivven.security.authn.passwords import require_complexity
+    from rivven.identity.passwords import require_complexity
 
     password = read_password(file) if file is not None else ask_password()
     try:
@@ -33,7 +33,7 @@ def typed_password(file: Path | None) -> str:
 
 def generated_password() -> str:
     """A random password."""
-    from rivven.security.authn.passwords import generate_password
+    from rivven.identity.passwords import generate_password
 
     return generate_password(os.urandom)
 

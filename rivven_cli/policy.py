@@ -38,11 +38,11 @@ def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) 
 
     Ends with code 1 when a broker would refuse them. Warnings are shown and refuse nothing.
     """
-    from rivven.security.authz.cedar.binding import CedarMissing
-    from rivven.security.authz.cedar.book import PoliciesRefused
-    from rivven.security.authz.cedar.linter import lint
-    from rivven.security.authz.cedar.policies import load_policies, load_schema
-    from rivven.security.extensions import how_to_install
+    from rivven.core.extensions import how_to_install
+    from rivven.rights.cedar.binding import CedarMissing
+    from rivven.rights.cedar.book import PoliciesRefused
+    from rivven.rights.cedar.linter import lint
+    from rivven.rights.cedar.policies import load_policies, load_schema
 
     known = None if rbac is None else {"Role": _roles(rbac)}
     try:
@@ -83,7 +83,7 @@ def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) 
 @output_option
 def schema(output: str) -> None:
     """Print the schema policies are validated against."""
-    from rivven.security.authz.cedar.vocabulary import schema_text
+    from rivven.rights.cedar.vocabulary import schema_text
 
     if output == "table":
         click.echo(schema_text(), nl=False)
@@ -101,8 +101,8 @@ def list_(session: Session, output: str) -> None:
 
 
 def _roles(path: Path) -> frozenset[str]:
-    from rivven.actions import BUILT_IN_ROLES
-    from rivven.security.authz.roles_file import RolesFileProblem, parse_roles
+    from rivven.core.actions import BUILT_IN_ROLES
+    from rivven.rights.roles_file import RolesFileProblem, parse_roles
 
     try:
         return frozenset(role.name for role in parse_roles(path.read_bytes(), str(path)).roles) | set(

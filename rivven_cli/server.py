@@ -86,8 +86,8 @@ def init(config_path: Path | None, data_dir: Path | None, admin: str, output: st
     """Store the first user in a stopped broker's data directory and show its password once."""
     gc.disable()  # what is imported stays, and the process ends before there is anything to collect
     config = _configuration(config_path, False, data_dir)
-    from rivven.app.failures import StartFailed
     from rivven.app.first_start import init as init_admin
+    from rivven.core.failures import StartFailed
 
     try:
         made = init_admin(config, admin)
@@ -110,8 +110,8 @@ def reset_password(config_path: Path | None, data_dir: Path | None, user: str, o
     """
     gc.disable()
     config = _configuration(config_path, config_path is None, data_dir)
-    from rivven.app.failures import StartFailed
     from rivven.app.password_reset import reset_password as reset
+    from rivven.core.failures import StartFailed
 
     try:
         made = reset(config, user)

@@ -39,9 +39,9 @@ def principal_test(certificate: Path, config_file: Path | None, rules: tuple[str
 
     Without --config and --rule the principal is the whole distinguished name, as in Kafka.
     """
-    from rivven.security.authn.certificates import read_certificate
-    from rivven.security.authn.principal_rules import Mapped, RuleError, name_mapping
-    from rivven.security.certificate import MalformedCertificate
+    from rivven.identity.certificates import read_certificate
+    from rivven.identity.principal_rules import Mapped, RuleError, name_mapping
+    from rivven.tls.certificate import MalformedCertificate
 
     if config_file is not None and rules:
         raise click.UsageError("--config and --rule exclude each other.")

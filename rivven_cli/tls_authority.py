@@ -17,8 +17,8 @@ import click
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from rivven.security import pki
-from rivven.security.pki import Authority, PrivateKey
+from rivven.tls import pki
+from rivven.tls.pki import Authority, PrivateKey
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 from rivven_cli.tls_files import days, stamp
@@ -245,7 +245,7 @@ def crl(
     A list counts for --valid-for only: brokers refuse every certificate of an authority whose list is too
     old, unless they are told otherwise.
     """
-    from rivven.security.private_files import write_private
+    from rivven.core.private_files import write_private
 
     if reason is not None and not certificates:
         raise click.UsageError("--reason goes with --revoke.")
@@ -275,7 +275,7 @@ def _authority(
     directory: Path, ca_path: Path | None, ca_key_path: Path | None, passphrase_file: Path | None
 ) -> Authority:
     """Who signs. Raises CommandFailed."""
-    from rivven.security.private_files import PrivateFileError, read_bounded, read_private
+    from rivven.core.private_files import PrivateFileError, read_bounded, read_private
 
     ca_path, ca_key_path = ca_path or directory / "ca.crt", ca_key_path or directory / "ca.key"
     try:
@@ -307,7 +307,7 @@ def _kept(
     A list in the authority's name with another signature is refused: going on would drop what it holds.
     """
 
-    from rivven.security.tls_inspection import CertificateFileError, revocation_lists_in
+    from rivven.tls.inspection import CertificateFileError, revocation_lists_in
 
     if not path.exists():
         return [], 0, []
@@ -371,7 +371,7 @@ def _write_pair(
     key: PrivateKey,
     passphrase: str | None,
 ) -> None:
-    from rivven.security.private_files import write_private
+    from rivven.core.private_files import write_private
 
     try:
         cert_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -15,7 +15,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 
 if TYPE_CHECKING:
-    from rivven.security.tls_inspection import CertificateFacts, RevocationListFacts
+    from rivven.tls.inspection import CertificateFacts, RevocationListFacts
 
 _SPAN = re.compile(r"([0-9]{1,5})(h|d)", re.ASCII)
 _files = click.argument(
@@ -35,7 +35,7 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
 
     `problems` are what strict verifiers (Python 3.13, Go, OpenSSL's X509_STRICT) refuse a certificate for.
     """
-    from rivven.security.tls_inspection import (
+    from rivven.tls.inspection import (
         CertificateFileError,
         certificate_facts,
         revocation_list_facts,
@@ -77,7 +77,7 @@ def expiry(files: tuple[Path, ...], within: str, output: str) -> int:
 
     Exits with 1 when one has ended, ends within --within or is not valid yet, for monitoring.
     """
-    from rivven.security.tls_inspection import CertificateFileError, certificate_facts
+    from rivven.tls.inspection import CertificateFileError, certificate_facts
 
     now, warn_days = datetime.now(UTC), days(within, "--within")
     rows: list[dict[str, object]] = []
@@ -126,9 +126,9 @@ def verify_config(file: Path, trust: Path | None, within: str, output: str) -> i
     """
     span = timedelta(days=days(within, "--within"))
     config = load_config(file, False)
-    from rivven.security.tls_inspection import CertificateFileError
-    from rivven.security.tls_verification import PROBLEM
-    from rivven.security.tls_verification import verify_config as judge
+    from rivven.tls.inspection import CertificateFileError
+    from rivven.tls.verification import PROBLEM
+    from rivven.tls.verification import verify_config as judge
 
     try:
         found = judge(config, datetime.now(UTC), span, trust)

@@ -46,7 +46,7 @@ def find(version: tuple[int, int]) -> str | None:
 def tests() -> list[str]:
     """The files with tests of TLS, of every kind there is."""
     found = glob.glob("tests/**/test_*.py", root_dir=ROOT, recursive=True)
-    return sorted(path for path in found if any(word in os.path.basename(path) for word in ABOUT))
+    return sorted(path for path in found if any(word in path for word in ABOUT))
 
 
 def main() -> int:

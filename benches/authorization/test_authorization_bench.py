@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from rivven.actions import Permit
-from rivven.metadata.roles import DynamicRole, Roles
-from rivven.security.authz.access import Access
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Subject
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.rbac import RbacAuthorizer, ScopeCeiling
-from rivven.security.authz.roles import RoleDirectory
+from rivven.cluster.metadata.roles import DynamicRole, Roles
+from rivven.core.actions import Permit
+from rivven.rights.access import Access
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Subject
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
+from rivven.rights.roles import RoleDirectory
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 SIZES = (10, 10_000)

@@ -16,14 +16,14 @@ import pytest
 from benches.authorization.test_authorization_bench import roles
 from benches.authorization.test_authorization_bench import rules as acls
 from rivven.clock import SystemClock
-from rivven.metadata.image import MetadataImage
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Subject
-from rivven.security.authz.cedar.engine import CedarAuthorizer, Rules
-from rivven.security.authz.cedar.store import PolicyStore, read_rules
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.rbac import RbacAuthorizer
-from rivven.security.authz.roles import RoleDirectory
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Subject
+from rivven.rights.cedar.engine import CedarAuthorizer, Rules
+from rivven.rights.cedar.store import PolicyStore, read_rules
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.rbac import RbacAuthorizer
+from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import Operation, Principal, ResourceType
 

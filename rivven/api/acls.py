@@ -11,13 +11,13 @@ from typing import Any, TypeVar
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
+from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, named
+from rivven.cluster.metadata.commands import CreateAcls, RemoveAcls
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.acls import check_filter, doubt_about, matching, named
-from rivven.metadata.commands import CreateAcls, RemoveAcls
-from rivven.metadata.image import MetadataImage
-from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
-from rivven.turns import TimeSlice, this_turn
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
 
 _log = logging.getLogger("rivven.authorization")

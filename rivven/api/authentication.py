@@ -1,6 +1,6 @@
 """ApiVersions (18), SaslHandshake (17) and SaslAuthenticate (36): how a session gets its identity.
 
-Decisions are `security.authn.sasl`'s; here they become responses, the session takes the identity, and a
+Decisions are `identity.sasl`'s; here they become responses, the session takes the identity, and a
 refusal
 is answered after the delay that admission asks for. The log names the precise reason, the client never
 hears it.
@@ -19,11 +19,8 @@ from rivven.api.rules import Open
 from rivven.api.session import Session
 from rivven.clock import Clock, counted_from_now
 from rivven.errors import ErrorCode
-from rivven.protocol import messages as m
-from rivven.protocol.exceptions import ProtocolError
-from rivven.protocol.versions import ApiVersionsAnswers, is_valid_client_software
-from rivven.security.admission import Admission
-from rivven.security.authn.authenticator import (
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,
     Challenge,
@@ -31,10 +28,13 @@ from rivven.security.authn.authenticator import (
     Rejected,
     Step,
 )
-from rivven.security.authn.certificates import CertificateAuthentication
-from rivven.security.authn.sasl import SaslExchange, SaslState
-from rivven.security.tls_trust import ClientTrust
+from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.sasl import SaslExchange, SaslState
+from rivven.protocol import messages as m
+from rivven.protocol.exceptions import ProtocolError
+from rivven.protocol.versions import ApiVersionsAnswers, is_valid_client_software
 from rivven.telemetry import Metrics
+from rivven.tls.trust import ClientTrust
 
 _log = logging.getLogger("rivven.auth")
 

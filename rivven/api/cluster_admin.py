@@ -8,11 +8,11 @@ from typing import Any, Protocol
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter, Require
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.protocol import messages as m
-from rivven.replication.partition import Partition
-from rivven.replication.replicas import Replicas
-from rivven.turns import this_turn
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Elected = m.ElectLeadersResponse.PartitionResult

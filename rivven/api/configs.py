@@ -12,22 +12,27 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.rules import DENIED_CODES, Filter, Require
-from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.metadata.broker_values import CLUSTER_SCOPE
-from rivven.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs, ConfigChange, ConfigOperation
-from rivven.metadata.config_entries import (
+from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.commands import (
+    AlterBrokerConfigs,
+    AlterTopicConfigs,
+    ConfigChange,
+    ConfigOperation,
+)
+from rivven.cluster.metadata.config_entries import (
     BrokerLayers,
     ConfigEntry,
     broker_entries,
     cluster_entries,
     topic_entries,
 )
-from rivven.metadata.service import MetadataService
-from rivven.metadata.topic_names import name_problem
-from rivven.metadata.topics import Topic
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import name_problem
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
-from rivven.replication.replicas import Replicas
-from rivven.turns import this_turn
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Described = m.DescribeConfigsResponse.DescribeConfigsResult

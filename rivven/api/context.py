@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from rivven.api.memory import Lease
 from rivven.api.session import Session
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
 
 
 @dataclass(slots=True)

@@ -7,13 +7,13 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
+from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion
-from rivven.metadata.service import MetadataService
+from rivven.identity.users import Users, check_user_name
 from rivven.protocol import messages as m
 from rivven.protocol.scram import ITERATIONS_MIN, ScramMechanism
-from rivven.security.authn.users import Users, check_user_name
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _Described = m.DescribeUserScramCredentialsResponse.DescribeUserScramCredentialsResult

@@ -11,11 +11,11 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter
-from rivven.api.tokens import TokenService, TokenTerms, may_manage_tokens, visible_tokens
+from rivven.cluster.metadata.token_records import Token
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.token_records import Token
+from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.protocol import messages as m
-from rivven.turns import this_turn
 from rivven.types import Operation, Principal, ResourceType
 
 _Described = m.DescribeDelegationTokenResponse.DescribedDelegationToken

@@ -3,7 +3,7 @@
 A connection calls `Dispatch.serve` once for each frame. This module must not decide about rights or audit.
 
 A request may name 200,000 things, and one thread serves everybody. Every loop over what a client sent
-therefore pauses when its time slice is over (`rivven.turns`).
+therefore pauses when its time slice is over (`rivven.core.turns`).
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from rivven.api.throttling import Throttling, Timed, Usage
 from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
+from rivven.core.turns import Scheduler, TimeSlice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import (
@@ -41,7 +42,6 @@ from rivven.protocol.pieces import emptied, join, pieces
 from rivven.protocol.schema import Struct
 from rivven.protocol.versions import unsupported_version_frame
 from rivven.telemetry import Metrics
-from rivven.turns import Scheduler, TimeSlice
 from rivven.types import CLUSTER_NAME, ResourceType
 
 _log = logging.getLogger("rivven.api")

@@ -16,13 +16,13 @@ from rivven.api.fetch_sessions import TOPIC_IDS_SINCE, FetchSessions, TopicKey, 
 from rivven.api.listing import visible_names
 from rivven.api.memory import MemoryBudget
 from rivven.api.rules import Filter
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.waiting import FetchWaiter
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, UnknownTopicOrPartition
 from rivven.protocol import messages as m
-from rivven.replication.partition import Partition
-from rivven.replication.replicas import Replicas
-from rivven.replication.waiting import FetchWaiter
 from rivven.telemetry import Metrics
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _Data = m.FetchResponse.PartitionData

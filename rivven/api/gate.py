@@ -18,9 +18,9 @@ from rivven.audit.sinks import AuditUnavailable
 from rivven.audit.trail import AuditTrail
 from rivven.errors import RivvenError
 from rivven.protocol.exceptions import ProtocolError
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 
 
 class NotAuthenticated(ProtocolError):

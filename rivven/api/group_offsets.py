@@ -12,12 +12,12 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter, Require, Rule, Split
-from rivven.coordinator.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
-from rivven.coordinator.events import CommittedOffset
-from rivven.coordinator.service import GroupCoordinator
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
+from rivven.groups.events import CommittedOffset
+from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _Committed = m.OffsetCommitResponse.OffsetCommitResponsePartition

@@ -15,7 +15,9 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter, Require, Rule, Split
-from rivven.coordinator.commands import (
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import (
     DeleteGroup,
     DescribeGroup,
     GroupDescription,
@@ -26,11 +28,9 @@ from rivven.coordinator.commands import (
     SyncGroup,
     SyncReply,
 )
-from rivven.coordinator.group import GroupState
-from rivven.coordinator.service import GroupCoordinator
-from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.group import GroupState
+from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _log = logging.getLogger("rivven.api.groups")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from rivven.security.authz.access import Access
-from rivven.turns import this_turn
+from rivven.core.turns import this_turn
+from rivven.rights.access import Access
 from rivven.types import Operation, ResourceType
 
 NAMES_AT_ONCE: Final = 100

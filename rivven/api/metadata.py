@@ -13,13 +13,13 @@ from typing import Any, Protocol
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter
+from rivven.cluster.metadata.topic_names import name_problem
+from rivven.cluster.replicas import Replicas, TopicView
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.topic_names import name_problem
 from rivven.protocol import messages as m
 from rivven.protocol.metadata_cache import SharedTopic
 from rivven.protocol.schema import NULL_UUID
-from rivven.replication.replicas import Replicas, TopicView
-from rivven.turns import this_turn
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Topic = m.MetadataResponse.MetadataResponseTopic

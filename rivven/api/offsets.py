@@ -7,11 +7,11 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.fetch import check_leader_epoch
 from rivven.api.rules import Split
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.protocol import messages as m
-from rivven.replication.partition import Partition
-from rivven.replication.replicas import Replicas
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 LATEST = -1

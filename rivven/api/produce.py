@@ -15,6 +15,9 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Split
+from rivven.cluster.partition import AppendSlot, Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.workers import WorkerPool
 from rivven.log.writer import Appended
@@ -31,9 +34,6 @@ from rivven.records.validation import (
     target_codec,
     validate_produce,
 )
-from rivven.replication.partition import AppendSlot, Partition
-from rivven.replication.replicas import Replicas
-from rivven.tasks import Tasks
 from rivven.types import Operation, ResourceType
 
 _Entry = m.ProduceResponse.PartitionProduceResponse

@@ -6,11 +6,11 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter, Split
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
-from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
-from rivven.replication.replicas import Replicas
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _Producer = m.DescribeProducersResponse.ProducerState

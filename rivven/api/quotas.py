@@ -7,11 +7,11 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
+from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
-from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
-from rivven.turns import this_turn
 from rivven.types import Operation, QuotaEntity, ResourceType
 
 _Described = m.DescribeClientQuotasResponse

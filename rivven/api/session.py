@@ -1,7 +1,7 @@
 """What a connection is allowed to be: its listener, its peer and, once authenticated, its principal.
 
 One `Session` lives as long as its connection. It holds state and answers questions; the SASL decisions are
-taken in `security.authn`, the closing of sockets in `server`.
+taken in `identity`, the closing of sockets in `server`.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from rivven.security.authn.authenticator import NO_CREDENTIAL, Authenticated, Credential
-from rivven.security.authn.sasl import SaslExchange
-from rivven.security.authz.authorizer import Subject
-from rivven.security.sessions import Refusal, Sessions
+from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
+from rivven.identity.sasl import SaslExchange
+from rivven.identity.sessions import Refusal, Sessions
+from rivven.rights.authorizer import Subject
 from rivven.types import ANONYMOUS
 
 CLIENT_ID_CHARACTERS_MAX = 256
@@ -118,7 +118,7 @@ class Session:
         return (self.credential, self.certificate)
 
     def end(self, reason: str) -> None:
-        """Take no more requests, let answers in flight leave, close (see `security.sessions`)."""
+        """Take no more requests, let answers in flight leave, close (see `identity.sessions`)."""
         if self.ended:
             return
         self.ended = True

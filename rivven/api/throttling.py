@@ -1,6 +1,6 @@
 """What a request used is charged to the quotas, and how long its connection must be silent is told.
 
-The rules are `security.quotas`'; here requests and answers are measured. A request over its quota is never
+The rules are `rights.quotas`'; here requests and answers are measured. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
 """
 
@@ -13,7 +13,7 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.clock import Clock
 from rivven.protocol.api import ApiKey
-from rivven.security.quotas import FETCH_BYTES, MUTATIONS, PRODUCE_BYTES, REQUEST_PERCENT, Quotas
+from rivven.rights.quotas import FETCH_BYTES, MUTATIONS, PRODUCE_BYTES, REQUEST_PERCENT, Quotas
 from rivven.telemetry import Metrics
 
 GROUP_APIS = frozenset(

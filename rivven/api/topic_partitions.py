@@ -10,12 +10,12 @@ from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.metadata import Topics
 from rivven.api.rules import Filter
+from rivven.cluster.metadata.topic_names import name_problem
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest
-from rivven.metadata.topic_names import name_problem
-from rivven.metadata.topics import Topic
 from rivven.protocol import messages as m
-from rivven.replication.replicas import Replicas
-from rivven.turns import this_turn
 from rivven.types import Operation, ResourceType
 
 _Topic = m.DescribeTopicPartitionsResponse.DescribeTopicPartitionsResponseTopic

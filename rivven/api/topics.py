@@ -13,15 +13,15 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.rules import Filter, Split
+from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
+from rivven.cluster.metadata.config_entries import ConfigEntry
+from rivven.cluster.metadata.service import NULL_UUID, MetadataService
+from rivven.cluster.metadata.topics import Topic, TopicsView
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.retention import delete_records_before
-from rivven.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
-from rivven.metadata.config_entries import ConfigEntry
-from rivven.metadata.service import NULL_UUID, MetadataService
-from rivven.metadata.topics import Topic, TopicsView
 from rivven.protocol import messages as m
-from rivven.replication.replicas import Replicas
-from rivven.turns import TimeSlice, this_turn
 from rivven.types import Operation, ResourceType
 
 _Created = m.CreateTopicsResponse.CreatableTopicResult

@@ -8,37 +8,37 @@ from typing import TYPE_CHECKING
 
 from rivven import __version__
 from rivven.api.gate import Gate
-from rivven.api.tokens import TokenService
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
-from rivven.app.authentication import Authentication
-from rivven.app.failures import ExitCode, StartFailed, address_failure
 from rivven.app.network import Network
 from rivven.app.process import settle_late_imports
-from rivven.app.tls_material import TlsMaterial
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed, address_failure
+from rivven.core.private_files import PrivateFileError
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
-from rivven.metadata.service import MetadataService
-from rivven.security.admission import Admission
-from rivven.security.authn.authenticator import CERTIFICATE_MECHANISM
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.dev_profile import DEV_DIRECTORY, write_admin_file
-from rivven.security.keys.secrets import SecretService
-from rivven.security.networks import AllowedNetworks
-from rivven.security.private_files import PrivateFileError
-from rivven.security.sessions import Sessions
-from rivven.security.tls_live import TlsSection
-from rivven.security.tls_trust import PeerChain
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import CERTIFICATE_MECHANISM
+from rivven.identity.dev_profile import DEV_DIRECTORY, write_admin_file
+from rivven.identity.service import Authentication
+from rivven.identity.sessions import Sessions
+from rivven.identity.token_service import TokenService
+from rivven.keys.secrets import SecretService
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.networks import AllowedNetworks
+from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
+from rivven.tls.live import TlsSection
+from rivven.tls.material import TlsMaterial
+from rivven.tls.trust import PeerChain
 
 if TYPE_CHECKING:
     from rivven.http.admin.hygiene import AsgiApplication
-    from rivven.security.keys.operations import KeyService
+    from rivven.keys.operations import KeyService
 
 
 class Administration:

@@ -10,7 +10,7 @@ from rivven.audit.stream_sink import StreamSink
 from rivven.audit.syslog_sink import SyslogServer, SyslogSink
 from rivven.config.audit import AuditOutput
 from rivven.config.values import parse_address
-from rivven.security.tls import client_context
+from rivven.tls.contexts import client_context
 
 
 def syslog_sink(output: AuditOutput) -> SyslogSink:

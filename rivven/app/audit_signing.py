@@ -12,12 +12,12 @@ from rivven.app.auditing import Auditing
 from rivven.audit.signing import new_secret, signer_of
 from rivven.audit.sinks import SinkFailed
 from rivven.errors import StorageFailed
-from rivven.security.keys.public_keys import PublicKey
-from rivven.security.keys.secrets import AUDIT_SIGNING, Secrets
+from rivven.keys.public_keys import PublicKey
+from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 
 
 class AuditSigning:
-    """Implements `security.keys.operations.Signing`. One call at a time: each may make the first key."""
+    """Implements `keys.operations.Signing`. One call at a time: each may make the first key."""
 
     def __init__(self, auditing: Auditing, kept: Secrets) -> None:
         self._auditing = auditing

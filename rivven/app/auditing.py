@@ -14,7 +14,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.storage import Storage
 from rivven.audit.events import (
     AUDIT,
@@ -35,19 +34,20 @@ from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
+from rivven.cluster.metadata.audit_heads import AuditHeads, KeepAuditHead
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC, AuditConfig, AuditOutput
 from rivven.config.models import Config
+from rivven.core.extensions import Extensions, UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
+from rivven.identity.sessions import LiveSession, Refusal, Sessions
+from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import Files
 from rivven.log.threads import LoopThreads, Threads
-from rivven.metadata.audit_heads import AuditHeads, KeepAuditHead
-from rivven.metadata.service import MetadataService
 from rivven.records.batch import iterate_batches, read_records
-from rivven.replication.partition import Partition
-from rivven.replication.replicas import Replicas
-from rivven.security.extensions import Extensions, UnknownExtension
-from rivven.security.keys.secrets import AUDIT_SIGNING, Secrets
-from rivven.security.sessions import LiveSession, Refusal, Sessions
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.audit")

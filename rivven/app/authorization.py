@@ -6,21 +6,21 @@ import logging
 from collections.abc import Collection
 from typing import Any
 
-from rivven.app.failures import ExitCode, StartFailed
-from rivven.app.policies import open_policies
-from rivven.app.shadow import LiveParts, start_shadow
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
-from rivven.metadata.service import MetadataService
-from rivven.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
-from rivven.security.authz.authorizer import Decision
-from rivven.security.authz.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
-from rivven.security.authz.rbac import ScopeCeiling
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.authz.sources import AuthorizerSettings, load_authorizers
-from rivven.security.extensions import UnknownExtension
-from rivven.tasks import Tasks
+from rivven.core.extensions import UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
+from rivven.rights.authorizer import Decision
+from rivven.rights.candidate import LiveParts, start_shadow
+from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
+from rivven.rights.live_policies import open_policies
+from rivven.rights.rbac import ScopeCeiling
+from rivven.rights.roles import RoleDirectory
+from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.telemetry import Metrics
 from rivven.types import ANONYMOUS, AclBinding, Principal
 

@@ -23,47 +23,47 @@ from rivven.api.memory import MemoryBudget
 from rivven.app.administration import Administration
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
-from rivven.app.authentication import Authentication, load_mechanisms
 from rivven.app.authorization import build_chain
 from rivven.app.broker_facts import broker_facts
-from rivven.app.failures import address_failure
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import open_groups
 from rivven.app.handlers import build_handlers
 from rivven.app.limiting import Limiting, build_admission, record_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.network import Network, asks_for_certificates
-from rivven.app.oidc import start_oidc
-from rivven.app.roles import open_roles
-from rivven.app.secret_rotation import SecretRotation
 from rivven.app.secrets import decoy_key, token_key
-from rivven.app.sessions import SessionsFollowMetadata
 from rivven.app.storage import Storage
-from rivven.app.tls_material import TlsMaterial
-from rivven.app.tokens import ApiTokens, open_tokens
 from rivven.app.upkeep import start_checking, start_compaction, watch_stored
 from rivven.clock import SystemClock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
-from rivven.coordinator.service import GroupCoordinator
+from rivven.core.failures import address_failure
+from rivven.core.tasks import Tasks
+from rivven.groups.service import GroupCoordinator
 from rivven.http.metrics_server import MetricsServer
+from rivven.identity.admission import Admission
+from rivven.identity.oidc_service import start_oidc
+from rivven.identity.service import Authentication, load_mechanisms
+from rivven.identity.session_rechecks import SessionsFollowMetadata
+from rivven.identity.sessions import Sessions
+from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_upkeep import ApiTokens, open_tokens
+from rivven.keys.secret_rotation import SecretRotation
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compactor import JOB_SECONDS_MAX as CLEANING_SECONDS_MAX
 from rivven.log.compactor import NICENESS
 from rivven.log.workers import WorkerPool
-from rivven.metadata.service import MetadataService
 from rivven.protocol.api import ApiKey
-from rivven.replication.replicas import Replicas
-from rivven.security.admission import Admission
-from rivven.security.authn.token_text import TokenHashKeys
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.sessions import Sessions
-from rivven.security.tls_trust import ClientTrust
-from rivven.tasks import Tasks
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.live_roles import open_roles
+from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
+from rivven.tls.material import TlsMaterial
+from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
-    from rivven.security.keys.operations import KeyService
+    from rivven.keys.operations import KeyService
 
 
 class Broker:
@@ -284,7 +284,7 @@ class Broker:
         asking = any(asks_for_certificates(config, listener) for listener in config.listeners)
         if not asking and not config.admin_asks_for_certificates:
             return None
-        from rivven.app.certificates import ClientCertificates
+        from rivven.identity.certificate_service import ClientCertificates
 
         names = authentication.external_names
         made = ClientCertificates(self._config, metadata, self._sessions, names, self._clock, self._metrics)

@@ -11,9 +11,9 @@ from typing import Final
 
 from rivven.api.fetch_sessions import SESSIONS_MAX
 from rivven.api.topic_partitions import PARTITIONS_PER_ANSWER_MAX
+from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource, Synonym
 from rivven.config.models import Config
 from rivven.config.settings import Kind, Setting, SettingValue
-from rivven.metadata.config_entries import ConfigEntry, ConfigSource, Synonym
 from rivven.server.listener import BACKLOG, Listener
 
 Fact = tuple[str, Kind, SettingValue, str]

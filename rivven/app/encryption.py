@@ -16,27 +16,27 @@ from functools import partial
 from typing import NamedTuple
 from uuid import UUID
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
+from rivven.core.extensions import UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
+from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
+from rivven.keys.held_topics import TracesOf
+from rivven.keys.key_file import KeyFileRefused, make_directory
+from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store
+from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
+from rivven.keys.loader import load_provider
+from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.secrets import PLAIN_FILES, Secrets
+from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.files import Files, OsFiles
 from rivven.log.sealed_traces import traces_of
 from rivven.log.threads import LoopThreads
 from rivven.machine.journal_sealing import JournalKey
-from rivven.security.extensions import UnknownExtension
-from rivven.security.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
-from rivven.security.keys.held_topics import TracesOf
-from rivven.security.keys.key_file import KeyFileRefused, make_directory
-from rivven.security.keys.key_store import STATE_NAME, KeyStore, open_key_store
-from rivven.security.keys.keyring_file import KEYRING_NAME, open_keyring
-from rivven.security.keys.loader import load_provider
-from rivven.security.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
-from rivven.security.keys.secrets import PLAIN_FILES, Secrets
-from rivven.security.keys.topic_keys import KeySettings, TopicKeys
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven_keys.provider import (
     BuiltInProvider,

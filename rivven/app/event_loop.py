@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from rivven.app.failures import ExitCode, StartFailed
-from rivven.security.extensions import how_to_install
+from rivven.core.extensions import how_to_install
+from rivven.core.failures import ExitCode, StartFailed
 
 VARIABLE: Final = "RIVVEN_EVENT_LOOP"
 NAMES: Final = ("asyncio", "uvloop")

@@ -14,29 +14,29 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.metadata import offline_metadata
 from rivven.clock import Clock
+from rivven.cluster.metadata.commands import StoreScram
+from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.metadata.commands import StoreScram
-from rivven.metadata.service import MetadataService
-from rivven.security.authn.users import Users
-from rivven.security.bootstrap import (
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.private_files import PrivateFileError, make_private_directory
+from rivven.identity.bootstrap import (
     DEV_ADMIN,
     FirstAdmin,
     NoCredentials,
     make_first_admin,
     require_credentials,
 )
-from rivven.security.dev_pki import ensure_dev_pki
-from rivven.security.dev_profile import (
+from rivven.identity.dev_profile import (
     DEV_DIRECTORY,
     first_start_lines,
     later_start_lines,
     update_address,
     write_client_files,
 )
-from rivven.security.private_files import PrivateFileError, make_private_directory
+from rivven.identity.users import Users
+from rivven.tls.dev_pki import ensure_dev_pki
 
 
 def ensure_dev_certificates(config: Config, clock: Clock) -> None:

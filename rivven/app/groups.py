@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.clock import Clock
-from rivven.coordinator.service import GroupCoordinator
-from rivven.coordinator.settings import group_settings
-from rivven.metadata.service import MetadataService
-from rivven.metadata.topic_names import GROUP_TOPIC
-from rivven.metadata.topics import TopicCreated, TopicDeleted
-from rivven.replication.replicas import Replicas
-from rivven.tasks import Tasks
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
+from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import Tasks
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.settings import group_settings
 
 GROUP_TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600"}
 """Kafka's own settings for the topic: compacted, in segments small enough to be compacted soon."""

@@ -24,23 +24,23 @@ from rivven.api.offsets import OffsetHandlers
 from rivven.api.produce import ProduceHandler
 from rivven.api.producers import ProducerHandlers
 from rivven.api.quotas import QuotaHandlers
-from rivven.api.tokens import TokenService
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import TopicHandlers
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
-from rivven.coordinator.service import GroupCoordinator
+from rivven.cluster.metadata.config_entries import ConfigEntry
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas, TopicView
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.service import GroupCoordinator
+from rivven.identity.admission import Admission
+from rivven.identity.token_service import TokenService
 from rivven.log.workers import WorkerPool
-from rivven.metadata.config_entries import ConfigEntry
-from rivven.metadata.service import MetadataService
 from rivven.protocol.api import API_RANGES
 from rivven.protocol.versions import ApiVersionsAnswers
 from rivven.records.limits import RecordLimits
-from rivven.replication.replicas import Replicas, TopicView
-from rivven.security.admission import Admission
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 METADATA_VERSION = 25

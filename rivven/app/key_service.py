@@ -6,26 +6,26 @@ import os
 
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.encryption import Encryption
-from rivven.app.failures import ExitCode, StartFailed
-from rivven.app.key_operations import KeyOperations
-from rivven.app.topic_erasure import TopicErasure
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
+from rivven.keys.erasure_files import ErasureFiles
+from rivven.keys.erasure_signing import ErasureSigning
+from rivven.keys.keks import Keks
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.key_operations import KeyOperations
+from rivven.keys.topic_erasure import TopicErasure
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.only_sealed import SealedSurvey
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reencryption import Reencryptor
 from rivven.log.workers import WorkerPool
-from rivven.metadata.service import MetadataService
-from rivven.replication.replicas import Replicas
-from rivven.security.keys.erasure_files import ErasureFiles
-from rivven.security.keys.erasure_signing import ErasureSigning
-from rivven.security.keys.keks import Keks
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import json
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.metadata import offline_metadata
 from rivven.config.models import Config
-from rivven.security.keys.bootstrap import BOOTSTRAP_NAME
-from rivven.security.keys.keyring_file import KEYRING_NAME
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.keys.bootstrap import BOOTSTRAP_NAME
+from rivven.keys.keyring_file import KEYRING_NAME
 
 
 def make_keys(config: Config) -> dict[str, str]:

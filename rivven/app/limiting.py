@@ -11,17 +11,17 @@ from rivven.app.network import whole
 from rivven.app.process import descriptor_limit
 from rivven.app.storage import open_files
 from rivven.clock import Clock
+from rivven.cluster.metadata.quotas import QuotaFamily
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX, TopicNameRule
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.quotas import RateConfig
-from rivven.metadata.quotas import QuotaFamily
-from rivven.metadata.service import MetadataService
-from rivven.metadata.topic_names import NAME_CHARACTERS_MAX, TopicNameRule
+from rivven.identity.admission import Admission
 from rivven.records.limits import RecordLimits
-from rivven.security.admission import Admission
-from rivven.security.arrivals import Arrivals, CreationRate
-from rivven.security.networks import AllowedNetworks
-from rivven.security.quotas import Quotas, RequestRate, RequestRates
+from rivven.rights.arrivals import Arrivals, CreationRate
+from rivven.rights.networks import AllowedNetworks
+from rivven.rights.quotas import Quotas, RequestRate, RequestRates
 from rivven.telemetry import Metrics
 from rivven.types import QuotaEntity
 

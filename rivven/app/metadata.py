@@ -1,6 +1,6 @@
 """The metadata of one broker: opened from its journal, for a start or for an offline tool, and followed.
 
-Driver. What it means is decided in `rivven.metadata`; here its effects are begun once it is committed.
+Driver. What it means is decided in `cluster.metadata`; here its effects are begun once it is committed.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ import contextlib
 import os
 from collections.abc import AsyncIterator
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.limiting import topic_names
 from rivven.app.process import settle_partitions
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.log.workers import WorkerPool
-from rivven.metadata.service import MetadataService
-from rivven.replication.replicas import Replicas
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 PARTITIONS_TO_SETTLE = 500

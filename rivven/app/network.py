@@ -10,19 +10,19 @@ from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.api.session import ListenerInfo
-from rivven.app.failures import address_failure
-from rivven.app.tls_material import TlsMaterial
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
-from rivven.security.admission import Admission
-from rivven.security.arrivals import Arrivals
-from rivven.security.authn.authenticator import AuthContext, AuthenticatorSource, Credentials
-from rivven.security.authn.sasl import SaslExchange
-from rivven.security.sessions import Sessions
-from rivven.security.tls_trust import ClientTrust
+from rivven.core.failures import address_failure
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import AuthContext, AuthenticatorSource, Credentials
+from rivven.identity.sasl import SaslExchange
+from rivven.identity.sessions import Sessions
+from rivven.rights.arrivals import Arrivals
 from rivven.server.listener import ConnectionLimits, Listener, bind_sockets
 from rivven.telemetry import Metrics
+from rivven.tls.material import TlsMaterial
+from rivven.tls.trust import ClientTrust
 
 
 class Network:

@@ -12,19 +12,19 @@ import getpass
 import os
 
 from rivven.app.auditing import Auditing
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.metadata import offline_metadata
 from rivven.app.storage import METADATA_JOURNAL
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock
+from rivven.cluster.metadata.commands import StoreScram
+from rivven.cluster.metadata.service import MetadataService
 from rivven.config.development import DEV_PORT
 from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
+from rivven.identity.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
+from rivven.identity.dev_profile import AUTHORITY_FILE, DEV_DIRECTORY, write_client_files
 from rivven.log.files import OsFiles
-from rivven.metadata.commands import StoreScram
-from rivven.metadata.service import MetadataService
-from rivven.security.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
-from rivven.security.dev_profile import AUTHORITY_FILE, DEV_DIRECTORY, write_client_files
 from rivven.telemetry import Metrics
 
 NAMES_SHOWN_MAX = 10

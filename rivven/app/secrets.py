@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from rivven.app.failures import ExitCode, StartFailed
-from rivven.security.authn.token_text import HASH_KEYS_MAX
-from rivven.security.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.identity.token_text import HASH_KEYS_MAX
+from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets
 from rivven_keys.provider import KeyProviderError
 
 KEY_BYTES: Final = 32

@@ -19,11 +19,11 @@ from pathlib import Path
 
 from rivven.app.broker import Broker
 from rivven.app.event_loop import loop_factory
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
 from rivven.config.models import Config
-from rivven.file_events import EVENTS
-from rivven.tasks import Tasks
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.file_events import EVENTS
+from rivven.core.tasks import Tasks
 
 _log = logging.getLogger("rivven.app")
 

@@ -12,21 +12,21 @@ from functools import partial
 from pathlib import Path
 
 from rivven.app.auditing import Auditing
-from rivven.app.authentication import load_mechanisms
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.network import asks_for_certificates
-from rivven.app.policies import open_policies
-from rivven.app.roles import RolesFile
-from rivven.app.shadow import AclFile
-from rivven.app.tls_material import first_load, sections_in_use
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
+from rivven.core.extensions import UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.identity.service import load_mechanisms
 from rivven.log.files import OsFiles
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.authz.sources import AuthorizerSettings, load_authorizers
-from rivven.security.extensions import UnknownExtension
+from rivven.rights.candidate import AclFile
+from rivven.rights.live_policies import open_policies
+from rivven.rights.live_roles import RolesFile
+from rivven.rights.roles import RoleDirectory
+from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.telemetry import Metrics
+from rivven.tls.material import first_load, sections_in_use
 
 _Look = Callable[[], object]
 
@@ -77,7 +77,7 @@ def _key_provider(config: Config) -> None:
     encryption = config.storage.encryption
     if not encryption.enabled:
         return
-    from rivven.security.keys.loader import PROVIDERS  # only an encrypted broker needs it
+    from rivven.keys.loader import PROVIDERS  # only an encrypted broker needs it
 
     try:
         PROVIDERS.load(encryption.key_source)
@@ -88,19 +88,19 @@ def _key_provider(config: Config) -> None:
 
 
 def _users(path: Path, metrics: Metrics) -> None:
-    from rivven.app.users_file import first_users, users_file  # with the YAML parser
+    from rivven.identity.watched_users import first_users, users_file  # with the YAML parser
 
     first_users(users_file(path, metrics))
 
 
 def _issuers(config: Config, metrics: Metrics) -> None:
-    from rivven.app.oidc import first_issuers, issuers_file
+    from rivven.identity.oidc_service import first_issuers, issuers_file
 
     first_issuers(config, issuers_file(config, metrics))
 
 
 def _certificates(config: Config, metrics: Metrics) -> None:
-    from rivven.app.certificates import denied_file, first_denials, fixed_denials, names_by
+    from rivven.identity.certificate_service import denied_file, first_denials, fixed_denials, names_by
 
     names_by(config)
     fixed_denials(config)

@@ -10,11 +10,16 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.api.encryption_rule import KeyNames
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.secrets import Secrets
 from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
@@ -27,23 +32,18 @@ from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
 from rivven.machine.journal_sealing import is_sealed
 from rivven.machine.local_journal import LocalJournal
-from rivven.metadata.service import MetadataService
-from rivven.replication.replicas import Replicas
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.secrets import Secrets
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:  # only an encrypted broker needs it
     from rivven.app.encryption import Encryption
-    from rivven.security.keys.topic_keys import TopicKeys
+    from rivven.keys.topic_keys import TopicKeys
 
 _log = logging.getLogger("rivven.log")
 
 METADATA_JOURNAL = "metadata.journal"
 
 BOOTSTRAP_NAME = "encryption.key"
-"""The same as `security.keys.bootstrap` says, which is not imported where nothing is encrypted."""
+"""The same as `keys.bootstrap` says, which is not imported where nothing is encrypted."""
 
 SEALED_MARK = "secrets/metadata-journal"
 """In the key store, where `app.encryption` puts it: the metadata is sealed."""

@@ -6,16 +6,16 @@ from functools import partial
 
 from rivven.app.storage import Storage
 from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
 from rivven.config.storage import StorageConfig
+from rivven.core.tasks import Tasks
 from rivven.log.checking import LogChecker
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compactor import Compactor
 from rivven.log.examiner import Examiner
 from rivven.log.partition_log import PartitionLog
 from rivven.log.workers import WorkerPool
-from rivven.metadata.service import MetadataService
-from rivven.replication.replicas import Replicas
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
 

@@ -91,7 +91,7 @@ class AuditEvent:
 
 
 class Decided(Protocol):
-    """What the trail reads of a decision; `security.authz.authorizer.Decision` is one."""
+    """What the trail reads of a decision; `rights.authorizer.Decision` is one."""
 
     @property
     def allowed(self) -> bool: ...
@@ -104,7 +104,7 @@ class Decided(Protocol):
 
 
 class Asked(Protocol):
-    """What the trail reads of an action; `security.authz.authorizer.Action` is one."""
+    """What the trail reads of an action; `rights.authorizer.Action` is one."""
 
     @property
     def operation(self) -> Operation: ...
@@ -115,7 +115,7 @@ class Asked(Protocol):
 
 
 class Asking(Protocol):
-    """What the trail reads of a subject; `security.authz.authorizer.Subject` is one."""
+    """What the trail reads of a subject; `rights.authorizer.Subject` is one."""
 
     @property
     def principal(self) -> Principal: ...

@@ -18,9 +18,9 @@ from urllib.parse import unquote
 
 import h11
 
+from rivven.core.tasks import Tasks
 from rivven.http.peer import SCOPE_KEY, Peer
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
-from rivven.tasks import Tasks
 
 HEAD_BYTES_MAX = 32_768
 """For the request line and the headers. A bearer token alone may have 16 KiB."""

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from rivven.config.values import Address, parse_address
+from rivven.core.tasks import Tasks
 from rivven.server.transport import Transport
-from rivven.tasks import Tasks
 
 if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection

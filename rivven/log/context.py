@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
 from rivven.clock import Clock
+from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, StorageFailed
 from rivven.log.checkpoint import CheckpointKeeper, DurableEnds
 from rivven.log.committer import Committer
@@ -24,7 +25,6 @@ from rivven.log.sealing import KeyUnavailable, Seal, SegmentHeader, SegmentKeys
 from rivven.log.segment import PinBudget
 from rivven.log.segment_index import IndexMemory
 from rivven.log.threads import Job, Threads, Worker
-from rivven.tasks import Tasks
 
 SLOW_WRITE_SECONDS = 0.002
 """A small write that took longer was made to wait: the kernel slows down who dirties too much."""

@@ -35,7 +35,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class MarkKeys(Protocol):
-    """What of the keys is needed here (`security.keys.topic_keys.TopicKeys`)."""
+    """What of the keys is needed here (`keys.topic_keys.TopicKeys`)."""
 
     def unmarked(self) -> set[UUID]:
         """Topics that get sealed segments only, from now on, and are not known to have no other ones."""

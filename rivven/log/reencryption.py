@@ -53,7 +53,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class ReencryptionKeys(RewritingKeys, MarkKeys, Protocol):
-    """What re-encryption needs of the keys (`security.keys.topic_keys.TopicKeys`)."""
+    """What re-encryption needs of the keys (`keys.topic_keys.TopicKeys`)."""
 
     def newest(self, topic_id: UUID) -> bytes | None:
         """Id of the topic key of new segments, None when there is none at hand."""

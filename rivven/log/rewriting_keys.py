@@ -32,7 +32,7 @@ TargetFields = tuple[str, bytes | None, bytes | None]
 
 
 class RewritingKeys(Protocol):
-    """What rewriting needs of the keys (`security.keys.topic_keys.TopicKeys`). Any thread may call."""
+    """What rewriting needs of the keys (`keys.topic_keys.TopicKeys`). Any thread may call."""
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
         """Header and sealer of a new segment, under the topic's newest key. Raises KeyUnavailable."""

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
+from rivven.core.tasks import Tasks
 from rivven.log.threads import LoopThreads, Worker, on_worker
 from rivven.log.worker_jobs import (
     FRAME_BYTES_MAX,
@@ -26,7 +27,6 @@ from rivven.log.worker_jobs import (
     raised,
     unframe,
 )
-from rivven.tasks import Tasks
 
 _log = logging.getLogger("rivven.log")
 

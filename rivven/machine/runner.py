@@ -21,10 +21,10 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
+from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.machine.journal import Entry, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, StateMachine, Wake
-from rivven.tasks import Tasks
 
 _log = logging.getLogger("rivven.machine")
 

@@ -21,6 +21,7 @@ from rivven.api.dispatch import PRODUCE_KEY, Buffers, Dispatch, PendingAnswer
 from rivven.api.memory import Lease, MemoryBudget
 from rivven.api.session import Session
 from rivven.clock import Clock
+from rivven.core.tasks import Tasks
 from rivven.protocol.api import ApiKey
 from rivven.protocol.connection import Connection as ProtocolCore
 from rivven.protocol.connection import Frame
@@ -28,7 +29,6 @@ from rivven.protocol.exceptions import ProtocolError
 from rivven.server.frame_memory import FrameMemory
 from rivven.server.mute import MuteTimer
 from rivven.server.transport import Transport, WouldBlock, as_views, blames_certificate, tls_reason
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")

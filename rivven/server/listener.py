@@ -1,6 +1,6 @@
 """Listeners: accept, admit, and sweep connections; drain them when the server stops.
 
-Which peers are admitted and how long they may take is decided by `security.admission`; this module owns
+Which peers are admitted and how long they may take is decided by `identity.admission`; this module owns
 sockets.
 """
 
@@ -18,16 +18,16 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.api.session import ListenerInfo, Session
 from rivven.clock import Clock
+from rivven.core.tasks import Tasks
+from rivven.identity.admission import Admission
+from rivven.identity.sasl import SaslExchange
+from rivven.identity.sessions import Sessions
 from rivven.protocol.buffers import BufferPool
 from rivven.protocol.connection import SCRATCH_BYTES
 from rivven.protocol.connection import Connection as ProtocolCore
-from rivven.security.admission import Admission
-from rivven.security.arrivals import Arrivals
-from rivven.security.authn.sasl import SaslExchange
-from rivven.security.sessions import Sessions
+from rivven.rights.arrivals import Arrivals
 from rivven.server.connection import ClientConnection, State
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from itertools import islice
 
-from rivven.security.tls import peer_chain
+from rivven.tls.contexts import peer_chain
 
 SEND_BUFFERS_MAX = 64
 """Buffers per sendmsg: far below IOV_MAX (1,024), enough that the call's cost no longer shows."""

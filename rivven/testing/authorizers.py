@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from rivven.security.authz.authorizer import Action, Decision, Subject
+from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import Operation, ResourceType
 
 

@@ -336,7 +336,7 @@ class Broker(FaultsOnDemand):
         return {"cert_path": str(directory / CERTIFICATE), "key_path": str(directory / KEY)}
 
     def _certificates(self) -> dict[str, str]:
-        from rivven.security.dev_pki import ensure_dev_pki
+        from rivven.tls.dev_pki import ensure_dev_pki
 
         directory = self._directory / "pki"
         directory.mkdir(mode=0o700)

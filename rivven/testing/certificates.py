@@ -1,4 +1,4 @@
-"""The certificate that clients of a broker for tests are shown, in a directory of `security.dev_pki`.
+"""The certificate that clients of a broker for tests are shown, in a directory of `tls.dev_pki`.
 
 Driver of files. They belong to the listener for clients alone; the fixture's own has the first pair.
 """
@@ -21,9 +21,9 @@ def show_lasting(directory: Path) -> bytes:
 
 def show_ending(directory: Path, now_ms: int, seconds: float) -> bytes:
     """Put a pair there that ends so many seconds from now, whole ones as certificates have them."""
-    from rivven.security import pki
-    from rivven.security.dev_pki import ADDRESSES, DNS_NAMES
-    from rivven.security.private_files import write_private
+    from rivven.core.private_files import write_private
+    from rivven.tls import pki
+    from rivven.tls.dev_pki import ADDRESSES, DNS_NAMES
 
     authority = pki.load_authority(
         (directory / "ca.crt").read_bytes(), (directory / "ca.key").read_bytes(), None

@@ -17,16 +17,16 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from rivven.api.tokens import TokenTerms
 from rivven.app.broker import Broker
 from rivven.config.models import Config
-from rivven.coordinator.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup
-from rivven.coordinator.group import GroupState
 from rivven.errors import RivvenError
-from rivven.security.certificate import certificates_in
+from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup
+from rivven.groups.group import GroupState
+from rivven.identity.token_service import TokenTerms
 from rivven.testing.certificates import show_ending, show_lasting
 from rivven.testing.in_force import Fault, FaultsInForce, Kind
 from rivven.testing.interference import FaultyListener
+from rivven.tls.certificate import certificates_in
 from rivven.types import Principal
 
 CLIENTS = "tests"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 
-from rivven.security.extensions import PACKAGES
+from rivven.core.extensions import PACKAGES
 from tests.architecture.source import ROOT
 from tests.architecture.test_repository import text_of, tracked
 

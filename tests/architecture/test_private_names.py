@@ -28,8 +28,8 @@ def identifier_names() -> None:
 
 
 USES: dict[tuple[str, str], Callable[[], None]] = {
-    ("rivven.security.tls", "_sslobj"): peer_chain,
-    ("rivven.security.tls_inspection", "_name"): identifier_names,
+    ("rivven.tls.contexts", "_sslobj"): peer_chain,
+    ("rivven.tls.inspection", "_name"): identifier_names,
 }
 """Our module and the private name it uses, with the check that the name still does what we need."""
 

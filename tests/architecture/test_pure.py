@@ -23,22 +23,28 @@ PURE = (
     "rivven.protocol*",
     "rivven.records*",
     "rivven.machine.state_machine",
-    "rivven.metadata*",
-    "!rivven.metadata.service",  # drives the machine
-    "rivven.coordinator*",
-    "!rivven.coordinator.service",  # drives the machines
-    "!rivven.coordinator.journal",  # reads and appends the partition
-    "rivven.security.authn*",
-    "!rivven.security.authn.jwks",  # waits for fetches and keeps keys fresh
-    "!rivven.security.authn.oidc_fetch",  # fetches them
-    "!rivven.security.authn.verification",  # derives keys on threads
-    "rivven.security.authz*",
-    "!rivven.security.authz.cedar.policies",  # reads files
-    "!rivven.security.authz.cedar.store",  # follows them
-    "!rivven.security.authz.shadow",  # compares in a task
-    "rivven.security.admission",
-    "rivven.security.certificate",
-    "rivven.security.extensions",
+    "rivven.cluster.metadata*",
+    "!rivven.cluster.metadata.service",  # drives the machine
+    "rivven.groups*",
+    "!rivven.groups.service",  # drives the machines
+    "!rivven.groups.journal",  # reads and appends the partition
+    "rivven.identity*",
+    "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
+    "!rivven.identity.oidc_fetch",  # fetches them
+    "!rivven.identity.verification",  # derives keys on threads
+    "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
+    "!rivven.identity.session*",  # ends live sessions
+    "!rivven.identity.dev_profile",  # writes client files
+    "!rivven.identity.token_upkeep",  # runs in a task
+    "!rivven.identity.watched_users",  # follows the users file
+    "rivven.rights*",
+    "!rivven.rights.live_*",  # follow files
+    "!rivven.rights.candidate",  # follows files too
+    "!rivven.rights.cedar.policies",  # reads files
+    "!rivven.rights.cedar.store",  # follows them
+    "!rivven.rights.shadow",  # compares in a task
+    "rivven.tls.certificate",
+    "rivven.core.extensions",
     "rivven.log.compaction",
     "rivven.log.compaction_batch",
     "rivven.log.epochs",
@@ -137,4 +143,4 @@ def test_the_check_sees_effects() -> None:
     """Against a check that always passes: modules known to have effects are recognised."""
     assert effects_of("rivven_keys.clock")
     assert effects_of("rivven.log.files")
-    assert any("awaits" in effect for effect in effects_of("rivven.metadata.service"))
+    assert any("awaits" in effect for effect in effects_of("rivven.cluster.metadata.service"))

@@ -11,9 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.protocol import scram
-from rivven.protocol.scram import ScramMechanism
-from rivven.security.authn.authenticator import (
+from rivven.identity.authenticator import (
     AuthContext,
     Authenticated,
     Authenticator,
@@ -22,12 +20,14 @@ from rivven.security.authn.authenticator import (
     Rejected,
     Step,
 )
-from rivven.security.authn.credentials import Shape
-from rivven.security.authn.sasl import SaslExchange, SaslState
-from rivven.security.authn.sources import AUTHENTICATORS, load_authenticators
+from rivven.identity.credentials import Shape
+from rivven.identity.sasl import SaslExchange, SaslState
+from rivven.identity.sources import AUTHENTICATORS, load_authenticators
+from rivven.protocol import scram
+from rivven.protocol.scram import ScramMechanism
 from rivven.testing.canary import leaks
 from rivven.types import Principal
-from tests.unit.security.authn.directory import Store, Stored, services
+from tests.unit.identity.directory import Store, Stored, services
 
 USER, PASSWORD = "alice", "canary-Pa55word"
 CONTEXT = AuthContext("main", "10.0.0.1", True)
@@ -115,7 +115,7 @@ def converse(authenticator: Awaited, client: ScramClient | PlainClient) -> list[
 
 
 def test_every_built_in_mechanism_is_tested_here() -> None:
-    tested_alone = {"OAUTHBEARER"}  # its client has no password: unit/security/authn/test_oauthbearer.py
+    tested_alone = {"OAUTHBEARER"}  # its client has no password: unit/identity/test_oauthbearer.py
     assert {one.name for one in MECHANISMS} == set(AUTHENTICATORS.names()) - tested_alone
 
 

@@ -11,15 +11,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven.security.authz.access import Access
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Authorizer, Decision, Subject, Verdict
-from rivven.security.authz.cedar.engine import Rules
-from rivven.security.authz.cedar.store import read_rules
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.authz.roles_file import parse_roles
-from rivven.security.authz.sources import AuthorizerSettings, load_authorizers
+from rivven.rights.access import Access
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
+from rivven.rights.cedar.engine import Rules
+from rivven.rights.cedar.store import read_rules
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.roles import RoleDirectory
+from rivven.rights.roles_file import parse_roles
+from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 

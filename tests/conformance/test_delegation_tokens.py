@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from rivven.errors import ErrorCode as E
+from rivven.identity.token_text import format_token
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.security.authn.token_text import format_token
 from rivven.testing.canary import leaks
 from rivven.types import Operation, ResourceType
 from tests.conformance.answers import error_codes

@@ -16,13 +16,13 @@ from uuid import UUID, uuid4
 import pytest
 
 from rivven.app.broker import Broker
+from rivven.cluster.metadata.service import MetadataService
 from rivven.config.load import load
 from rivven.errors import ErrorCode as E
-from rivven.metadata.service import MetadataService
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.roles import RoleDirectory
 from rivven.testing.authorizers import DenyAll
 from rivven.types import CLUSTER_NAME, Operation, PatternType
 from rivven_client.admin import AdminApi

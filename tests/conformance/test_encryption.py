@@ -18,11 +18,11 @@ import pytest
 from confluent_kafka import KafkaException
 
 from rivven.config.load import load
-from rivven.security.keys.bootstrap import MetadataKey
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.loader import load_provider
-from rivven.security.keys.secrets import AUDIT_SIGNING, SCRAM_DECOY, TOKEN_HASH, Secrets
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.key_store import open_key_store
+from rivven.keys.loader import load_provider
+from rivven.keys.secrets import AUDIT_SIGNING, SCRAM_DECOY, TOKEN_HASH, Secrets
 from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyContext
 from tests.conformance.encrypted import MARKERS, EncryptedUse, encryption, key_directory, marked_files

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.key_store import open_key_store
+from rivven.keys.keyring_file import KeyringFile
+from rivven.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
+from rivven.keys.topic_ring import decode_ring
 from rivven.log.sealing import parse_segment_header
-from rivven.security.keys.bootstrap import MetadataKey
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.keyring_file import KeyringFile
-from rivven.security.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
-from rivven.security.keys.topic_ring import decode_ring
 from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyContext
 from tests.conformance.encrypted import MARKERS, EncryptedUse

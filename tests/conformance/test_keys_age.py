@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.keyring_file import KEYRING_NAME, KeyringFile
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.keyring_file import KEYRING_NAME, KeyringFile
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker

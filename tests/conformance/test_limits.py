@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from rivven.identity.admission import STRANGER_SECONDS
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.security.admission import STRANGER_SECONDS
 from tests.conformance.client import Client
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused

@@ -11,9 +11,9 @@ import pytest
 import yaml
 
 from rivven.errors import ErrorCode
+from rivven.identity.token_text import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
-from rivven.security.authn.token_text import format_token
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import PROMISED_S
 from tests.conformance.test_oauthbearer import (

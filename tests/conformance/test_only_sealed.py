@@ -17,9 +17,9 @@ from uuid import UUID
 import pytest
 
 from rivven.errors import ErrorCode
+from rivven.keys.key_store import open_key_store
 from rivven.log.files import OsFiles
 from rivven.records.batch import patch_offset_and_epoch
-from rivven.security.keys.key_store import open_key_store
 from tests.conformance.client import batch
 from tests.conformance.keys_commands import EncryptedPlace
 from tests.conformance.process import LogTail, metric

@@ -281,8 +281,8 @@ def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str
     assert f"{section}.{key}" in problem and path.name in problem and str(most) in problem
 
 
-METADATA = "unit/metadata/test_limits.py::test_one_more_is_refused"
-CEDAR = "unit/security/authz/cedar"
+METADATA = "unit/cluster/metadata/test_limits.py::test_one_more_is_refused"
+CEDAR = "unit/rights/cedar"
 ELSEWHERE = {
     "partitions of the broker": METADATA,
     "record batch": "conformance/test_producing.py::test_max_message_bytes",
@@ -300,11 +300,9 @@ ELSEWHERE = {
     "array elements in one request": (
         "conformance/test_stated_limits.py::test_too_many_elements_close_the_connection_alone"
     ),
-    "members of a group": (
-        "unit/coordinator/test_transcripts.py::test_a_group_does_what_the_transcript_says"
-    ),
+    "members of a group": ("unit/groups/test_transcripts.py::test_a_group_does_what_the_transcript_says"),
     "metadata and assignments of a group": (
-        "unit/coordinator/test_limits.py::test_assignments_that_do_not_fit_are_refused_and_the_group_goes_on"
+        "unit/groups/test_limits.py::test_assignments_that_do_not_fit_are_refused_and_the_group_goes_on"
     ),
     "users with a credential": METADATA,
     "access rules": METADATA,
@@ -314,39 +312,37 @@ ELSEWHERE = {
     "revoked certificates and JWTs": METADATA,
     "tokens": METADATA,
     "valid tokens of one owner": METADATA,
-    "renewers of a token": "unit/metadata/test_tokens.py::test_bounds",
+    "renewers of a token": "unit/cluster/metadata/test_tokens.py::test_bounds",
     "names of the identity that makes a token": (
-        "unit/metadata/test_tokens.py::test_an_identity_that_no_revocation_could_name_makes_no_token"
+        "unit/cluster/metadata/test_tokens.py::test_an_identity_that_no_revocation_could_name_makes_no_token"
     ),
     "headers": "unit/http/admin/test_hygiene.py::test_too_many_or_too_large_headers",
     "headers and path together": "unit/http/admin/test_hygiene.py::test_too_many_or_too_large_headers",
     "items of one page": "conformance/test_stated_limits.py::test_a_page_has_an_end",
     "events of one search": "conformance/test_stated_limits.py::test_a_page_has_an_end",
     "keys of a topic that segments still use": (
-        "unit/security/keys/test_topic_keys.py::test_a_topic_has_no_more_keys_than_a_provider_can_wrap"
+        "unit/keys/test_topic_keys.py::test_a_topic_has_no_more_keys_than_a_provider_can_wrap"
     ),
     "keys of a keyring file": "unit/keys/test_keyring_file.py::test_a_keyring_has_an_end",
-    "message of PLAIN": "unit/security/authn/test_plain.py::test_messages_that_are_none",
+    "message of PLAIN": "unit/identity/test_plain.py::test_messages_that_are_none",
     "message of SCRAM": "unit/protocol/test_scram.py::test_malformed_client_first",
-    "JWT": "unit/security/authn/test_jwt_format.py::test_what_is_not_exactly_a_signed_jwt_is_refused",
+    "JWT": "unit/identity/test_jwt_format.py::test_what_is_not_exactly_a_signed_jwt_is_refused",
     "name from a JWT or certificate": (
-        "unit/security/authn/test_external_names.py::test_a_name_that_is_ours_or_none"
+        "unit/identity/test_external_names.py::test_a_name_that_is_ours_or_none"
     ),
-    "groups in a JWT": "unit/security/authn/test_external_names.py::test_the_number_of_groups_is_bounded",
-    "messages of one login": "unit/security/authn/test_sasl.py::test_an_endless_conversation_ends",
+    "groups in a JWT": "unit/identity/test_external_names.py::test_the_number_of_groups_is_bounded",
+    "messages of one login": "unit/identity/test_sasl.py::test_an_endless_conversation_ends",
     "`RIVVEN_` variables": "unit/config/test_environment.py::test_there_is_an_end_of_variables",
     "file of a secret": "unit/keys/test_secret_reference.py::test_an_unreadable_secret_names_the_reference",
     "file of Cedar policies": f"{CEDAR}/test_policies.py::test_bounds",
     "files of Cedar policies": f"{CEDAR}/test_policies.py::test_bounds",
     "Cedar policies": f"{CEDAR}/test_book.py::test_the_number_of_policies_is_bounded",
     "levels of a Cedar policy": f"{CEDAR}/test_nesting.py::test_deep_nesting_is_refused_with_its_line",
-    "certificates refused by a file": (
-        "unit/security/authn/test_denied_certificates.py::test_the_list_has_an_end"
-    ),
-    "file of certificates or a key": "unit/security/test_tls.py::test_files_of_the_wrong_kind",
-    "file of revocation lists": ("unit/security/test_tls_files.py::test_lists_are_bounded_and_must_be_lists"),
-    "revocation lists in it": "unit/security/test_crls.py::test_bounds",
-    "certificates revoked by them": "unit/security/test_crls.py::test_bounds",
+    "certificates refused by a file": ("unit/identity/test_denied_certificates.py::test_the_list_has_an_end"),
+    "file of certificates or a key": "unit/tls/test_contexts.py::test_files_of_the_wrong_kind",
+    "file of revocation lists": ("unit/tls/test_files.py::test_lists_are_bounded_and_must_be_lists"),
+    "revocation lists in it": "unit/tls/test_crls.py::test_bounds",
+    "certificates revoked by them": "unit/tls/test_crls.py::test_bounds",
 }
 """Limits that other tests go past: it takes more than one request, or a hundred thousand of them."""
 

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from rivven.errors import ErrorCode
+from rivven.identity.credentials import DEFAULT_SHAPES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.scram import ScramMechanism, client_first, derive_verifier, format_verifier
 from rivven.protocol.scram import parse_server_first as parse_challenge
-from rivven.security.authn.credentials import DEFAULT_SHAPES
 from rivven_client.admin import AdminApi, path
 from rivven_client.profile import Profile
 from tests.conformance.client import Client, batch, fresh

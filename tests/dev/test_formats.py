@@ -13,6 +13,7 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from crc32c import crc32c
 
+from rivven.cluster.metadata import records as metadata_records
 from rivven.log import (
     checkpoint,
     compaction_swap,
@@ -25,7 +26,6 @@ from rivven.log import (
     true_times,
 )
 from rivven.machine import journal_frames
-from rivven.metadata import records as metadata_records
 from rivven.records.batch import crc_matches, parse_header, read_records
 from tests.golden.storage.test_sealed_segment import open_by_the_page
 from tests.shipped.dev import DevBroker

@@ -14,7 +14,7 @@ import yaml
 
 from rivven.config.models import Config
 from rivven.config.storage import KmsConfig
-from rivven.security.keys.kms import KmsProvider
+from rivven.keys.kms import KmsProvider
 from tests.conformance.key_providers import CONTEXT, PLAIN
 from tests.dev.runbook import blocks
 from tests.shipped.kms import REGION, ScriptedKms, environment

@@ -13,7 +13,7 @@ import yaml
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from rivven.security.tls_inspection import certificate_facts
+from rivven.tls.inspection import certificate_facts
 from tests.dev.runbook import Operator
 from tests.dev.test_readme_snippets import CERTIFICATES, OPENSSL, blocks
 

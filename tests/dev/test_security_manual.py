@@ -98,7 +98,7 @@ def test_the_users_file(tmp_path: Path) -> None:
     users.write_text(text)
     users.chmod(0o600)
 
-    from rivven.security.authn.user_files import parse_users
+    from rivven.identity.user_files import parse_users
 
     assert {user.name for user in parse_users(text.encode(), str(users)).values()} == {"orders-app", "batch"}
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security import pki
+from rivven.tls import pki
 from tests.dev.runbook import Operator, blocks
 
 pytestmark = pytest.mark.nightly

@@ -24,16 +24,16 @@ import cryptography.hazmat.primitives.kdf.hkdf  # noqa: F401 - loaded here, once
 
 from rivven.clock import SystemClock
 from rivven.config.storage import EncryptionConfig
+from rivven.core.tasks import Tasks
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.key_store import open_key_store
+from rivven.keys.keyring_file import open_keyring
+from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
+from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.sealed_traces import Traces
 from rivven.log.sealing import open_frame, parse_segment_header, seal_batch
 from rivven.log.threads import LoopThreads
-from rivven.security.keys.bootstrap import MetadataKey
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.keyring_file import open_keyring
-from rivven.security.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
-from rivven.security.keys.topic_keys import KeySettings, TopicKeys
-from rivven.tasks import Tasks
 from rivven_keys.provider import KeyContext, KeyGone
 from tests.unit.log.harness import batch_of
 

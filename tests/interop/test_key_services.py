@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from rivven.config.storage import KmsConfig, VaultConfig
-from rivven.security.keys.kms import KmsProvider
-from rivven.security.keys.vault import VaultProvider
+from rivven.keys.kms import KmsProvider
+from rivven.keys.vault import VaultProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused
 from rivven_keys.vault_session import VaultSession
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject

@@ -19,8 +19,8 @@ from rivven.clock import Clock
 from rivven.errors import ErrorCode
 from rivven.http.admin.problems import Problem
 from rivven.http.peer import Peer
-from rivven.security.admission import Admission
-from rivven.security.authn.authenticator import (
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,
     Deferred,

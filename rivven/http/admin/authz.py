@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.actions import WordError, parse_member
 from rivven.api.rules import Filter, Permission
+from rivven.core.actions import WordError, parse_member
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.authz.authorizer import Action, Decision, Subject, Verdict, canonical_host
-from rivven.security.authz.explain import Account, Explainer, parse_question
+from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
+from rivven.rights.explain import Account, Explainer, parse_question
 from rivven.types import Operation, ResourceType
 
 NAME_LENGTH_MAX = 2_048

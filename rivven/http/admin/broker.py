@@ -14,7 +14,7 @@ from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.http.admin.services import BrokerView, ListenerView
 from rivven.http.exposition import CONTENT_TYPE, Exposition
-from rivven.security.certificate import MalformedCertificate, validity
+from rivven.tls.certificate import MalformedCertificate, validity
 from rivven.types import Operation
 
 DESCRIBE = Permission(Operation.DESCRIBE)

@@ -22,7 +22,7 @@ from rivven.http.admin import (
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven.http.admin.services import AdminServices
-from rivven.security.authz.explain import Explainer
+from rivven.rights.explain import Explainer
 
 
 def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route]:

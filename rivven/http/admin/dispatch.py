@@ -23,8 +23,8 @@ from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problems import Problem, from_error, unexpected
 from rivven.http.admin.routes import AdminRequest, Raw, Route, denied, filled
 from rivven.http.peer import Peer
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.authorizer import Subject
+from rivven.identity.authenticator import Authenticated
+from rivven.rights.authorizer import Subject
 from rivven.types import ANONYMOUS
 
 LISTENER = "admin"

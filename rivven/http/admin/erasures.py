@@ -11,7 +11,7 @@ from rivven.api.rules import Permission
 from rivven.audit.events import principal_text
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
-from rivven.security.keys.operations import CertificateEntry, KeyService
+from rivven.keys.operations import CertificateEntry, KeyService
 from rivven.types import Operation
 
 TOPIC_NAME_MAX = 249

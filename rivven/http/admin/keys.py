@@ -17,8 +17,8 @@ from rivven.http.admin import erasures, signing
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.signing import not_encrypting
-from rivven.security.keys.inventory import KekUse, TopicKeyUse
-from rivven.security.keys.operations import KeyService, RewriteProgress, Signing
+from rivven.keys.inventory import KekUse, TopicKeyUse
+from rivven.keys.operations import KeyService, RewriteProgress, Signing
 from rivven.types import Operation
 
 KEY_NAME_MAX = 2_048

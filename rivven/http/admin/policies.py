@@ -7,9 +7,9 @@ from pydantic import BaseModel, Field
 from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.authz.cedar.book import Policy
-from rivven.security.authz.cedar.engine import CedarAuthorizer
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.cedar.book import Policy
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation
 
 

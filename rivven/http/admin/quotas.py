@@ -5,12 +5,12 @@ from __future__ import annotations
 from pydantic import BaseModel, Field
 
 from rivven.api.rules import Permission
+from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
+from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
-from rivven.metadata.service import MetadataService
 from rivven.types import Operation, QuotaEntity
 
 

@@ -8,9 +8,7 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from rivven.api.rules import Permission
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Route
-from rivven.metadata.revocations import (
+from rivven.cluster.metadata.revocations import (
     CERTIFICATE_FINGERPRINT,
     CERTIFICATE_SERIAL,
     Revocation,
@@ -18,8 +16,10 @@ from rivven.metadata.revocations import (
     Revoke,
     TakeBack,
 )
-from rivven.metadata.service import MetadataService
-from rivven.security.authn.denied_certificates import normal_fingerprint, normal_serial
+from rivven.cluster.metadata.service import MetadataService
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.identity.denied_certificates import normal_fingerprint, normal_serial
 from rivven.types import Operation
 
 TEXT_MAX = 2_048

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
-from rivven.actions import Permit, WordError, parse_member
 from rivven.api.rules import Permission
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.metadata.roles import (
+from rivven.cluster.metadata.roles import (
     DESCRIPTION_LENGTH_MAX,
     MEMBERS_PER_COMMAND_MAX,
     PERMISSIONS_MAX,
@@ -19,8 +15,12 @@ from rivven.metadata.roles import (
     PutRole,
     RevokeRole,
 )
-from rivven.metadata.service import MetadataService
-from rivven.security.authz.roles import Role, RoleDirectory
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.actions import Permit, WordError, parse_member
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.rights.roles import Role, RoleDirectory
 from rivven.types import Operation
 
 

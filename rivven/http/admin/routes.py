@@ -16,9 +16,9 @@ from pydantic import BaseModel, ConfigDict
 from rivven.api.rules import Filter, Open, Permission, Self_
 from rivven.audit.events import Fact
 from rivven.http.admin.problems import Problem
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
+from rivven.identity.authenticator import Authenticated
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]

@@ -6,7 +6,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.rules import Permission
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.keys.secrets import RotatedSecret, SecretService
+from rivven.keys.secrets import RotatedSecret, SecretService
 from rivven.types import Operation
 
 

@@ -19,8 +19,8 @@ from rivven.http.listening import (
     first_connection,
 )
 from rivven.http.peer import Judge
-from rivven.security.admission import Admission, peer_of
-from rivven.security.networks import AllowedNetworks
+from rivven.identity.admission import Admission, peer_of
+from rivven.rights.networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import get_logger
 

@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
-from rivven.api.tokens import TokenService
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
-from rivven.metadata.service import MetadataService
-from rivven.security.authn.authenticator import Entropy
-from rivven.security.authn.services import AuthenticationServices
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.keys.secrets import SecretService
-from rivven.security.sessions import Sessions
+from rivven.cluster.metadata.service import MetadataService
+from rivven.identity.authenticator import Entropy
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.sessions import Sessions
+from rivven.identity.token_service import TokenService
+from rivven.keys.secrets import SecretService
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.audit.reading import EventFilter
-    from rivven.security.keys.operations import KeyService, Signing
+    from rivven.keys.operations import KeyService, Signing
 
 
 class ListenerView(Struct, frozen=True):

@@ -8,7 +8,7 @@ from rivven.api.rules import Permission
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.sessions import LiveSession, Sessions
+from rivven.identity.sessions import LiveSession, Sessions
 from rivven.types import Operation
 
 

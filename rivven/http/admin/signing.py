@@ -12,8 +12,8 @@ from pydantic import BaseModel
 from rivven.api.rules import Permission
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.keys.operations import KeyService, Signing
-from rivven.security.keys.public_keys import PublicKey
+from rivven.keys.operations import KeyService, Signing
+from rivven.keys.public_keys import PublicKey
 from rivven.types import Operation
 
 

@@ -9,15 +9,9 @@ from __future__ import annotations
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from rivven.actions import WordError
 from rivven.api.rules import Filter
-from rivven.api.tokens import TokenService, TokenTerms, may_manage_tokens, visible_tokens
-from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Route, denied
-from rivven.metadata.token_records import Token
-from rivven.metadata.tokens import (
+from rivven.cluster.metadata.token_records import Token
+from rivven.cluster.metadata.tokens import (
     CIDRS_MAX,
     LABEL_CHARACTERS_MAX,
     LIFETIME_MAX_MS,
@@ -25,10 +19,16 @@ from rivven.metadata.tokens import (
     SCOPE_CHARACTERS_MAX,
     SCOPE_ENTRIES_MAX,
 )
-from rivven.security.authn.authenticator import NO_CREDENTIAL
-from rivven.security.authn.token_text import NewToken
-from rivven.security.authn.tokens import canonical_range
-from rivven.security.authz.rbac import parse_scope
+from rivven.core.actions import WordError
+from rivven.errors import ErrorCode, RivvenError
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Route, denied
+from rivven.identity.authenticator import NO_CREDENTIAL
+from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
+from rivven.identity.token_text import NewToken
+from rivven.identity.tokens import canonical_range
+from rivven.rights.rbac import parse_scope
 from rivven.types import Operation, Principal, ResourceType
 
 TTL_DEFAULT_MS = 90 * 86_400_000

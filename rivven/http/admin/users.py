@@ -12,23 +12,23 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, Field, SecretStr
 
 from rivven.api.rules import Permission
+from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, StoreScram
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import FieldProblem, Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.metadata.commands import AlterScram, ScramDeletion, StoreScram
-from rivven.metadata.service import MetadataService
-from rivven.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
-from rivven.protocol.scram import ScramVerifier
-from rivven.security.authn.authenticator import Entropy
-from rivven.security.authn.passwords import (
+from rivven.identity.authenticator import Entropy
+from rivven.identity.passwords import (
     PASSWORD_LENGTH_MAX,
     complexity_problems,
     generate_password,
     verifiers_of,
 )
-from rivven.security.authn.services import AuthenticationServices
-from rivven.security.authn.users import USER_NAME_LENGTH_MAX, User, check_user_name
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.users import USER_NAME_LENGTH_MAX, User, check_user_name
+from rivven.protocol.scram import ScramVerifier
 from rivven.types import Operation
 
 AUDITED = "user_change"

@@ -1,1 +1,1 @@
-"""Authentication: a peer's tokens in, an identity or a refusal out. Pure; time and entropy are parameters."""
+"""Keeps the released import path of `rivven.identity.authenticator`."""

@@ -1,1 +1,1 @@
-"""Authorisation: rules in, decisions out, synchronously and from local state only."""
+"""Keeps the released import path of `rivven.rights.authorizer`."""

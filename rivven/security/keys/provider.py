@@ -1,3 +1,3 @@
-"""The seam to whoever keeps the key encryption keys: `rivven_keys.provider` under its earlier name."""
+"""The objects of `rivven_keys.provider` under their released import path."""
 
 from rivven_keys.provider import *  # noqa: F403

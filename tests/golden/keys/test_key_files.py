@@ -19,12 +19,12 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_store import open_key_store
+from rivven.keys.keyring_file import KeyringFile
+from rivven.keys.secrets import TOKEN_HASH, Secrets
+from rivven.keys.topic_ring import decode_ring
 from rivven.log.sealing import parse_segment_header
-from rivven.security.keys.bootstrap import MetadataKey
-from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.keyring_file import KeyringFile
-from rivven.security.keys.secrets import TOKEN_HASH, Secrets
-from rivven.security.keys.topic_ring import decode_ring
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import KeyContext, KeyGone
 

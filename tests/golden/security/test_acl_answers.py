@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Subject
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 

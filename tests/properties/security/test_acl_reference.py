@@ -7,11 +7,11 @@ import ipaddress
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.security.authz.access import Access
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Subject, Verdict
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.operations import VALID_OPERATIONS
+from rivven.rights.access import Access
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Subject, Verdict
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 DESCRIBERS = {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}

@@ -14,16 +14,16 @@ from cryptography.utils import CryptographyDeprecationWarning
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from rivven.security import pki
-from rivven.security.crls import UnusableCrl, parse_crls
-from rivven.security.tls_chains import chain_problem
-from rivven.security.tls_inspection import (
+from rivven.tls import pki
+from rivven.tls.chains import chain_problem
+from rivven.tls.crls import UnusableCrl, parse_crls
+from rivven.tls.inspection import (
     CertificateFileError,
     certificate_facts,
     chain_expiry,
     revocation_list_facts,
 )
-from rivven.security.tls_trust import ClientTrust
+from rivven.tls.trust import ClientTrust
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)

@@ -9,17 +9,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.authorizer import Action, Authorizer, Subject
-from rivven.security.authz.cedar.engine import CedarAuthorizer
-from rivven.security.authz.cedar.store import PolicyStore
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.rbac import RbacAuthorizer, ScopeCeiling
-from rivven.security.authz.roles import RoleDirectory
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Authorizer, Subject
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.store import PolicyStore
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
+from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
-from tests.unit.security.authz.cedar.policy_world import Standing
-from tests.unit.security.authz.role_sources import Store, UserFile
+from tests.unit.rights.cedar.policy_world import Standing
+from tests.unit.rights.role_sources import Store, UserFile
 
 POLICIES = """
 @id("group") permit(principal in Group::"g", action, resource is Topic) when { context.tls };

@@ -8,11 +8,19 @@ import json
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.actions import ACTIONS, RESOURCE_TYPES, Permit, WordError, grants_of, parse_resource, pattern_text
-from rivven.security.authz.authorizer import Action
-from rivven.security.authz.rbac import ScopeCeiling, parse_scope
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.authz.roles_file import RolesFileProblem, parse_roles
+from rivven.core.actions import (
+    ACTIONS,
+    RESOURCE_TYPES,
+    Permit,
+    WordError,
+    grants_of,
+    parse_resource,
+    pattern_text,
+)
+from rivven.rights.authorizer import Action
+from rivven.rights.rbac import ScopeCeiling, parse_scope
+from rivven.rights.roles import RoleDirectory
+from rivven.rights.roles_file import RolesFileProblem, parse_roles
 from rivven.types import Operation, ResourceType
 
 words = st.sampled_from(

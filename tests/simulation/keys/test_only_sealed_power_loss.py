@@ -19,20 +19,20 @@ from typing import Any
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.tasks import Tasks
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_store import open_key_store
+from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.only_sealed import SealedSurvey
 from rivven.log.reencryption import Reencryptor
 from rivven.log.reencryption_jobs import copy_part
 from rivven.log.rewriting import Source, Target
 from rivven.log.sealed_traces import Traces, traces_of
-from rivven.security.keys.bootstrap import MetadataKey
-from rivven.security.keys.key_store import open_key_store
-from rivven.security.keys.topic_keys import KeySettings, TopicKeys
-from rivven.tasks import Tasks
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven_keys.provider import KeyContext
+from tests.unit.keys.key_world import InlineThreads
+from tests.unit.keys.scripted_provider import ScriptedProvider
 from tests.unit.log.harness import TOPIC, Broker, batch_of
-from tests.unit.security.keys.key_world import InlineThreads
-from tests.unit.security.keys.scripted_provider import ScriptedProvider
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "300")) // 3
 LIVES = 6

@@ -15,19 +15,19 @@ from uuid import UUID
 
 import pytest
 
+from rivven.keys.erasure import Erasure, OldKek, partition_of
+from rivven.keys.erasure_certificate import verify
+from rivven.keys.erasure_files import ErasureFiles
+from rivven.keys.erasure_signing import ErasureSigning
+from rivven.keys.keks import Keks
+from rivven.keys.secrets import Secrets
+from rivven.keys.shredding import Shredder
+from rivven.keys.topic_keys import TopicKeys
 from rivven.log.sealing import KeyUnavailable, SegmentHeader
-from rivven.security.keys.erasure import Erasure, OldKek, partition_of
-from rivven.security.keys.erasure_certificate import verify
-from rivven.security.keys.erasure_files import ErasureFiles
-from rivven.security.keys.erasure_signing import ErasureSigning
-from rivven.security.keys.keks import Keks
-from rivven.security.keys.secrets import Secrets
-from rivven.security.keys.shredding import Shredder
-from rivven.security.keys.topic_keys import TopicKeys
 from rivven.testing.files import PowerCut
 from rivven_keys.provider import KeyContext, KeyGone, WrappedKey
-from tests.unit.security.keys.key_world import InlineThreads, World, opens, sealed
-from tests.unit.security.keys.scripted_provider import ScriptedProvider
+from tests.unit.keys.key_world import InlineThreads, World, opens, sealed
+from tests.unit.keys.scripted_provider import ScriptedProvider
 
 SEEDS = min(int(os.environ.get("RIVVEN_SIM_SEEDS", "1")), 200)
 GONE, KEPT = UUID(int=1), UUID(int=2)

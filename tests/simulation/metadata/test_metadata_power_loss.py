@@ -18,19 +18,19 @@ from uuid import UUID
 import pytest
 
 from rivven.clock import SystemClock
+from rivven.cluster.metadata import commands as c
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.records import decode
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import TopicCreated
 from rivven.config.broker_settings import broker_defaults
+from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.log.committer import Committer
 from rivven.machine import journal_frames, local_journal
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.state_machine import JournalRecord
-from rivven.metadata import commands as c
-from rivven.metadata.image import MetadataImage
-from rivven.metadata.records import decode
-from rivven.metadata.service import MetadataService
-from rivven.metadata.topics import TopicCreated
 from rivven.protocol.scram import ScramMechanism, derive_verifier
-from rivven.tasks import Tasks
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.threads import StepThreads
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType

@@ -15,15 +15,18 @@ from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
+from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.broker_settings import broker_defaults
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.tasks import Tasks
 from rivven.errors import OffsetOutOfRange, RivvenError, StorageFailed
+from rivven.identity.authenticator import Authenticated
+from rivven.identity.users import Users
 from rivven.log.producers import ProducerEntry, SentBatch
-from rivven.metadata.commands import CreateAcls, CreateTopic
-from rivven.metadata.image import MetadataImage
-from rivven.metadata.service import MetadataService
-from rivven.metadata.topics import Topic
-from rivven.metadata.users import DynamicUsers
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
     RequestHeader,
@@ -32,11 +35,8 @@ from rivven.protocol.codec import (
     request_header_bytes,
     write_request,
 )
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authn.users import Users
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.tasks import Tasks
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import DenyAll
 from rivven.testing.journal import MemoryJournal
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType

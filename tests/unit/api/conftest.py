@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from rivven.tasks import Tasks
+from rivven.core.tasks import Tasks
 from tests.unit.api.administration import World
 
 

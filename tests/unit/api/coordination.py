@@ -10,8 +10,10 @@ from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
-from rivven.coordinator.service import GroupCoordinator
-from rivven.coordinator.settings import GroupSettings
+from rivven.core.tasks import Tasks
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.settings import GroupSettings
+from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
@@ -21,12 +23,10 @@ from rivven.protocol.codec import (
     request_header_bytes,
     write_request,
 )
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.tasks import Tasks
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
-from tests.unit.coordinator.store import MemoryStore
+from tests.unit.groups.store import MemoryStore
 
 NODE = 3
 LISTENER = ListenerInfo("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)

@@ -6,14 +6,14 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.session import ListenerInfo, Session
+from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Authorizer
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Authorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
-from tests.unit.replication.data_plane import NOW_MS
+from tests.unit.cluster.data_plane import NOW_MS
 
 LISTENER = ListenerInfo("main", tls=False, sasl=True, advertised_host="broker.example", advertised_port=9092)
 

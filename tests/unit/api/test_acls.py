@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.tasks import Tasks
 from rivven.types import Operation
 from tests.unit.api.administration import World
 

@@ -9,6 +9,10 @@ import pytest
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.session import Session
 from rivven.errors import ErrorCode as E
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import AuthContext, Authenticated
+from rivven.identity.sasl import SaslExchange
+from rivven.identity.sources import load_authenticators
 from rivven.protocol import messages as m
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.scram import (
@@ -19,14 +23,10 @@ from rivven.protocol.scram import (
     parse_server_first,
 )
 from rivven.protocol.versions import ApiVersionsAnswers
-from rivven.security.admission import Admission
-from rivven.security.authn.authenticator import AuthContext, Authenticated
-from rivven.security.authn.sasl import SaslExchange
-from rivven.security.authn.sources import load_authenticators
 from rivven.types import Principal
 from tests.unit.api.requests import LISTENER, context
 from tests.unit.api.token_world import HOUR, MovedClock
-from tests.unit.replication.data_plane import NOW_MS
+from tests.unit.cluster.data_plane import NOW_MS
 
 NAME = "SCRAM-SHA-256"
 VERIFIER = derive_verifier(ScramMechanism.SCRAM_SHA_256, "secret", b"salt" * 4, 4096)

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
-from rivven.metadata.topic_settings import KNOWN
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.tasks import Tasks
 from rivven.types import Operation, ResourceType
 from tests.unit.api.administration import World
 

@@ -6,10 +6,10 @@ from typing import Any
 
 from rivven.api.credentials import CredentialHandlers
 from rivven.errors import ErrorCode
+from rivven.identity.users import FileUser
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.scram import ScramMechanism, derive_verifier, salted_password
-from rivven.security.authn.users import FileUser
 from rivven.types import Operation
 from tests.unit.api.administration import World
 from tests.unit.api.requests import context

@@ -7,15 +7,16 @@ from typing import Any
 
 import pytest
 
-from rivven.api import delegation_tokens, tokens
+from rivven.api import delegation_tokens
 from rivven.api.delegation_tokens import DelegationTokenHandlers
-from rivven.api.tokens import TOKENS_A_TURN
+from rivven.cluster.metadata.token_records import Token, TokenOrigin, TokenSecret, TokenStored
+from rivven.core.tasks import Tasks
+from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode, RivvenError
-from rivven.metadata.token_records import Token, TokenOrigin, TokenSecret, TokenStored
+from rivven.identity import token_service as tokens
+from rivven.identity.authenticator import Credential
+from rivven.identity.token_service import TOKENS_A_TURN
 from rivven.protocol import messages as m
-from rivven.security.authn.authenticator import Credential
-from rivven.tasks import Tasks
-from rivven.turns import Scheduler
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, TokenWorld
 

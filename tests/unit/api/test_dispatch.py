@@ -11,6 +11,7 @@ from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, UnknownTopicOrPartition
+from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
@@ -21,8 +22,7 @@ from rivven.protocol.codec import (
     write_request,
 )
 from rivven.protocol.exceptions import ProtocolError, UnsupportedApi
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
 

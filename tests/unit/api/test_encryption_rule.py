@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, StorageFailed
 from rivven.protocol.api import ApiKey
-from rivven.tasks import Tasks
 from rivven.types import Operation, PatternType, ResourceType
 from tests.unit.api.administration import World
 from tests.unit.api.test_configs import DELETE, SET, changing, replacing

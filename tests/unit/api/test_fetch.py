@@ -15,11 +15,11 @@ from rivven.api.memory import MemoryBudget
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m
-from rivven.security.authz.authorizer import Action, Decision, Subject
+from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.testing.files import Fault
 from rivven.types import Operation, ResourceType
 from tests.unit.api.requests import context, fetch
-from tests.unit.replication.data_plane import DataPlane, View, append
+from tests.unit.cluster.data_plane import DataPlane, View, append
 
 
 class Fetched:

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.tasks import Tasks
 from rivven.types import Operation, ResourceType
 from tests.unit.api.coordination import NODE, Coordination
 

@@ -1,8 +1,8 @@
 """Listing many names asks about all of them and gives the loop back in between."""
 
 from rivven.api.listing import NAMES_AT_ONCE, visible_names
+from rivven.core.turns import Scheduler
 from rivven.testing.authorizers import AllowAll, DenyAll
-from rivven.turns import Scheduler
 from rivven.types import Operation, ResourceType
 from tests.unit.api.requests import context
 

@@ -6,18 +6,18 @@ from typing import Any
 import pytest
 
 from rivven.api.metadata import MetadataHandler
+from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
-from rivven.metadata.commands import DeleteTopic
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_response, write_response
 from rivven.testing.authorizers import DenyAll
 from rivven.testing.files import Fault
-from rivven.turns import Scheduler
 from rivven.types import Operation, ResourceType
 from tests.unit.api.administration import NODE, World
 from tests.unit.api.requests import context
-from tests.unit.replication.data_plane import DataPlane, append
+from tests.unit.cluster.data_plane import DataPlane, append
 
 VERSION = 12
 

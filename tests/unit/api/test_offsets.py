@@ -8,7 +8,7 @@ from rivven.api.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, OffsetHandlers
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from tests.unit.api.requests import context
-from tests.unit.replication.data_plane import NOW_MS, DataPlane, append
+from tests.unit.cluster.data_plane import NOW_MS, DataPlane, append
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from rivven.api.produce import ProduceHandler
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode as E
 from rivven.log.workers import WorkerPool
 from rivven.records.batch import (
@@ -20,10 +21,9 @@ from rivven.records.batch import (
     seal_batch,
 )
 from rivven.records.compression import CODECS
-from rivven.tasks import Tasks
 from rivven.testing.files import Fault
 from tests.unit.api.requests import context, produce
-from tests.unit.replication.data_plane import NOW_MS, DataPlane, batch_of
+from tests.unit.cluster.data_plane import NOW_MS, DataPlane, batch_of
 
 
 class Produced:

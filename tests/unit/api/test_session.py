@@ -1,8 +1,8 @@
 """A session is nobody until it becomes somebody, and somebody only until its end."""
 
 from rivven.api.session import CLIENT_ID_CHARACTERS_MAX, Session
-from rivven.security.authn.authenticator import Authenticated, Credential
-from rivven.security.sessions import Sessions
+from rivven.identity.authenticator import Authenticated, Credential
+from rivven.identity.sessions import Sessions
 from rivven.types import ANONYMOUS, Principal
 from tests.unit.api.requests import LISTENER, context
 

@@ -11,7 +11,7 @@ from rivven.api.throttling import GROUP_APIS, Throttling, Timed, Usage
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.security.quotas import (
+from rivven.rights.quotas import (
     FETCH_BYTES,
     MUTATIONS,
     PRODUCE_BYTES,

@@ -7,12 +7,12 @@ from uuid import UUID
 
 import pytest
 
+from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.service import NULL_UUID
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, StorageFailed
-from rivven.metadata.commands import DeleteTopic
-from rivven.metadata.service import NULL_UUID
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.tasks import Tasks
 from rivven.types import Operation, PatternType, ResourceType
 from tests.unit.api.administration import CountingLog, World
 

@@ -8,19 +8,19 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.session import ListenerInfo, Session
-from rivven.api.tokens import TokenService, TokenTerms
+from rivven.cluster.metadata.commands import CreateAcls
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.broker_settings import broker_defaults
-from rivven.metadata.commands import CreateAcls
-from rivven.metadata.service import MetadataService
-from rivven.metadata.tokens import Tokens
-from rivven.security.authn.authenticator import Authenticated, Credential
-from rivven.security.authn.token_text import TokenHashKeys
-from rivven.security.authn.token_uses import TokenUses
-from rivven.security.authn.tokens import TokenAuthentication
-from rivven.security.authz.access import Access
-from rivven.security.authz.acl import AclAuthorizer
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.tasks import Tasks
+from rivven.core.tasks import Tasks
+from rivven.identity.authenticator import Authenticated, Credential
+from rivven.identity.token_service import TokenService, TokenTerms
+from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_uses import TokenUses
+from rivven.identity.tokens import TokenAuthentication
+from rivven.rights.access import Access
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.journal import MemoryJournal
 from rivven.types import (
     AclBinding,

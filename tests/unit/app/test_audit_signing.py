@@ -11,8 +11,8 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.audit.signing import public_keys
 from rivven.audit.verify import Verifier
 from rivven.errors import StorageFailed
+from rivven.keys.secrets import AUDIT_SIGNING
 from rivven.log.files import OsFiles
-from rivven.security.keys.secrets import AUDIT_SIGNING
 from tests.unit.app.test_auditing import config, kept, made
 
 

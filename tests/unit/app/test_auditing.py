@@ -13,7 +13,6 @@ import pytest
 
 from rivven.app import auditing
 from rivven.app.auditing import Auditing
-from rivven.app.failures import StartFailed
 from rivven.audit.chain import Line
 from rivven.audit.events import AuditEvent
 from rivven.audit.signing import public_keys
@@ -22,11 +21,12 @@ from rivven.audit.verify import Verifier
 from rivven.clock import SystemClock
 from rivven.config.load import validate
 from rivven.config.models import Config
+from rivven.core.extensions import Extensions
+from rivven.core.failures import StartFailed
+from rivven.identity.sessions import Refusal, Sessions
+from rivven.keys.key_file import KeyFileRefused, PrivateFiles
+from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import OsFiles
-from rivven.security.extensions import Extensions
-from rivven.security.keys.key_file import KeyFileRefused, PrivateFiles
-from rivven.security.keys.secrets import AUDIT_SIGNING, Secrets
-from rivven.security.sessions import Refusal, Sessions
 from rivven.telemetry import Metrics
 
 LISTENER = {"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}

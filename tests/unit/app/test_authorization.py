@@ -10,23 +10,23 @@ from typing import Any, cast
 
 import pytest
 
-from rivven.actions import Permit
 from rivven.app import authorization as module
 from rivven.app.authorization import build_chain
 from rivven.audit.events import AuditEvent
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.config.load import validate
-from rivven.metadata.image import MetadataImage
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Action
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.authz.roles import RoleDirectory
-from rivven.security.authz.shadow import Shadow
-from rivven.tasks import Tasks
+from rivven.core.actions import Permit
+from rivven.core.tasks import Tasks
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Action
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.roles import RoleDirectory
+from rivven.rights.shadow import Shadow
 from rivven.telemetry import Metrics
 from rivven.types import Operation, ResourceType
-from tests.unit.security.authz.cedar.policy_world import Standing, user, write
-from tests.unit.security.authz.engines import Recorder
-from tests.unit.security.authz.role_sources import Store, UserFile
+from tests.unit.rights.cedar.policy_world import Standing, user, write
+from tests.unit.rights.engines import Recorder
+from tests.unit.rights.role_sources import Store, UserFile
 
 LISTENER = {"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}
 OFFICE = '@id("office") permit(principal, action, resource is Topic) when { context.hour >= 9 };'

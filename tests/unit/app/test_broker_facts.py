@@ -8,10 +8,10 @@ from typing import Any
 
 from rivven.api.session import ListenerInfo
 from rivven.app.broker_facts import broker_facts
+from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
-from rivven.metadata.config_entries import ConfigEntry, ConfigSource
 
 
 def facts() -> dict[str, ConfigEntry]:

@@ -14,17 +14,17 @@ import pytest
 
 from rivven.app import encryption
 from rivven.app.encryption import Encryption
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.storage import METADATA_JOURNAL, Storage
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig
+from rivven.keys.keyring_file import KeyringFile, open_keyring
+from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
 from rivven.log.workers import WorkerPool
 from rivven.machine.state_machine import JournalRecord
-from rivven.security.keys.keyring_file import KeyringFile, open_keyring
-from rivven.security.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
-from rivven.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven_keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
 

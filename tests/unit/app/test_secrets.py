@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.failures import ExitCode, StartFailed
 from rivven.app.secrets import decoy_key, token_key
-from rivven.security.keys.key_file import PrivateFiles
-from rivven.security.keys.secrets import Secrets
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.keys.key_file import PrivateFiles
+from rivven.keys.secrets import Secrets
 
 EACH = pytest.mark.parametrize(
     ("key_of", "name"), [(decoy_key, "scram-decoy.key"), (token_key, "token-hash.key")]

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.failures import ExitCode, StartFailed, address_failure
 from rivven.app.process import SWITCH_INTERVAL_S, bound_allocator, raise_descriptor_limit, settle
 from rivven.app.serve import _announce, print_failure
 from rivven.app.storage import open_files
+from rivven.core.failures import ExitCode, StartFailed, address_failure
 
 
 @pytest.mark.parametrize(

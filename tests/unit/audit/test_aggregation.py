@@ -12,7 +12,7 @@ from rivven.audit.aggregation import (
     Decisions,
 )
 from rivven.audit.events import TEXT_CHARS_MAX
-from rivven.security.authz.authorizer import Decision, Subject
+from rivven.rights.authorizer import Decision, Subject
 from rivven.types import ANONYMOUS, Principal
 from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE
 

@@ -16,7 +16,7 @@ from rivven.audit.events import (
     resource_text,
 )
 from rivven.config.audit import EVENT_NAMES
-from rivven.security.authz.operations import VALID_OPERATIONS
+from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, ResourceType
 
 AT = 1_769_337_000_123  # 2026-01-25T10:30:00.123Z

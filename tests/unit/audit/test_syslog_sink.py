@@ -15,7 +15,7 @@ from rivven.audit.chain import Chain, Head, Line
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import SinkFailed
 from rivven.audit.syslog_sink import SyslogServer, SyslogSink
-from rivven.security.tls import client_context
+from rivven.tls.contexts import client_context
 from tests.shipped.pki import make_pki
 
 HEADER = re.compile(

@@ -14,7 +14,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.sinks import Opened, QueueLimits, SinkQueue, ThreadDelivery
 from rivven.audit.trail import AuditTrail, TrailSettings
-from rivven.security.authz.authorizer import Action, Decision, Subject
+from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
 from rivven.types import Operation, Principal, ResourceType

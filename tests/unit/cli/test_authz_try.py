@@ -10,7 +10,7 @@ import pytest
 
 from rivven.audit.aggregation import Decisions
 from rivven.audit.events import AuditEvent, encode
-from rivven.security.authz.authorizer import Action, Decision, Subject
+from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import WILDCARD, Operation, Principal, ResourceType
 from rivven_cli.authz_try import recorded
 from rivven_cli.exits import Exit

@@ -32,7 +32,7 @@ MAY_IMPORT_THE_BROKER = {
     "authz.py",
 }
 
-VOCABULARY = ("rivven.actions", "rivven.text")
+VOCABULARY = ("rivven.core.actions", "rivven.text")
 """What imports nothing else of the broker: help texts and answers are made of it."""
 
 

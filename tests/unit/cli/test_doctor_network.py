@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security import pki
+from rivven.tls import pki
 from rivven_cli.doctor_network import Place, examine, places, speaks_tls
 from rivven_cli.exits import Exit
 from rivven_cli.findings import FAILED, OK, WARNING, Finding

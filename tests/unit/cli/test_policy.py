@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security.authz.cedar.vocabulary import schema_text
+from rivven.rights.cedar.vocabulary import schema_text
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 

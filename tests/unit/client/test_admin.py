@@ -14,7 +14,7 @@ from rivven.api.rules import Self_
 from rivven.http.admin.pages import LIMIT_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
-from rivven.security.keys.operations import KeysBusy
+from rivven.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client
 from rivven_client.admin import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind

@@ -13,7 +13,7 @@ from rivven_client.payload_keys import PayloadKeys
 from rivven_client.payloads import Payloads
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from tests.unit.keys.clock import HandClock
-from tests.unit.security.keys.scripted_provider import ScriptedProvider
+from tests.unit.keys.scripted_provider import ScriptedProvider
 
 DAY = 86_400
 

@@ -12,7 +12,7 @@ from rivven.config.load import load
 from rivven.config.problems import ConfigError
 from rivven.config.server_properties import instead_of
 from rivven.config.strict_yaml import YamlProblem, parse_mapping
-from rivven.security.authn.user_files import parse_users
+from rivven.identity.user_files import parse_users
 
 CLEAN = """data_dir: /srv/rivven
 listeners:

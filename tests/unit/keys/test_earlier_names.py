@@ -16,6 +16,8 @@ MOVED = {
     "rivven.config.secrets": "rivven_keys.secret_reference",
     "rivven.errors": "rivven_keys.errors",
     "rivven.log.framed_file": "rivven_keys.framed_file",
+    "rivven.security.authn.authenticator": "rivven.identity.authenticator",
+    "rivven.security.authz.authorizer": "rivven.rights.authorizer",
     "rivven.security.keys.provider": "rivven_keys.provider",
 }
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from rivven.config.storage import EncryptionConfig, KeyringConfig
+from rivven.keys.key_file import KeyFileRefused, PrivateFiles
+from rivven.keys.keyring_file import KeyringFile, open_keyring
 from rivven.log.files import OsFiles
-from rivven.security.keys.key_file import KeyFileRefused, PrivateFiles
-from rivven.security.keys.keyring_file import KeyringFile, open_keyring
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven_keys import keyring

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from rivven.config.storage import EncryptionConfig, KmsConfig
-from rivven.security.keys.kms import open_kms
+from rivven.keys.kms import open_kms
 from rivven.testing.canary import leaks
 from rivven_keys.kms import KmsProvider
 from rivven_keys.provider import (

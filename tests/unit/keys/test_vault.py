@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from rivven.config.storage import EncryptionConfig, VaultConfig
-from rivven.security.keys.vault import open_vault
+from rivven.keys.vault import open_vault
 from rivven.testing.canary import leaks
 from rivven_keys.provider import (
     KeyGone,

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine import runner as runner_module
 from rivven.machine.journal import JournalCorrupt, JournalFailed
 from rivven.machine.runner import Runner
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, Wake
-from rivven.tasks import Tasks
 from rivven.testing.journal import MemoryJournal
 
 

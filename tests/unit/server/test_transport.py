@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.security.dev_pki import ensure_dev_pki
 from rivven.server.transport import PlainTransport, TlsTransport, WouldBlock, _next_chunk, as_views
+from rivven.tls.dev_pki import ensure_dev_pki
 
 
 def test_empty_buffers_are_left_out() -> None:

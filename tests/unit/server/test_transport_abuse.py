@@ -13,8 +13,8 @@ from typing import TypeVar
 
 import pytest
 
-from rivven.security.dev_pki import ensure_dev_pki
 from rivven.server.transport import CIPHERTEXT_BYTES_AT_FIRST, UNTAKEN_BYTES_MAX, TlsTransport, WouldBlock
+from rivven.tls.dev_pki import ensure_dev_pki
 from tests.unit.server.tls_records import DATA, Client12, Client13
 
 Made = TypeVar("Made", Client12, Client13)

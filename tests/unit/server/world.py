@@ -18,6 +18,8 @@ from rivven.api.rules import Open
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
+from rivven.core.tasks import Tasks
+from rivven.identity.sasl import SaslExchange
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
@@ -28,11 +30,9 @@ from rivven.protocol.codec import (
     write_request,
 )
 from rivven.protocol.connection import Connection as ProtocolCore
-from rivven.security.authn.sasl import SaslExchange
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.rights.chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, State
 from rivven.server.transport import PlainTransport
-from rivven.tasks import Tasks
 from rivven.testing.authorizers import AllowAll
 
 LISTENER = ListenerInfo("main", tls=False, sasl=False, advertised_host="h", advertised_port=1)

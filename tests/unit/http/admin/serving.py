@@ -19,10 +19,10 @@ from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven.http.admin.server import AdminServer
-from rivven.security.admission import Admission
-from rivven.security.authn.authenticator import Authenticated, Credential, Rejected
-from rivven.security.authz.authorizer import Authorizer
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.identity.admission import Admission
+from rivven.identity.authenticator import Authenticated, Credential, Rejected
+from rivven.rights.authorizer import Authorizer
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
 from tests.shipped.pki import Pki

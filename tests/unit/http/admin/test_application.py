@@ -20,10 +20,10 @@ from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.identity.authenticator import Authenticated
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
 from tests.shipped.pki import Pki

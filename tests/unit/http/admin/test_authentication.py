@@ -13,8 +13,8 @@ from rivven.errors import ErrorCode
 from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
 from rivven.http.admin.problems import Problem
 from rivven.http.peer import Peer
-from rivven.security.authn.authenticator import Authenticated, Deferred, Rejected, Step
-from rivven.security.authn.verification import NO_ROOM_TEXT
+from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.identity.verification import NO_ROOM_TEXT
 from rivven.types import ANONYMOUS
 from tests.unit.http.admin.serving import ALICE, MALLORY, Doors, StillClock, new_admission
 

@@ -14,13 +14,10 @@ from rivven.api.rules import Permission
 from rivven.http.admin import keys as module
 from rivven.http.admin.problems import Problem, from_error
 from rivven.http.admin.routes import UNSAFE, AdminRequest, Raw, Route
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.keys.erasure import Erasure, Step
-from rivven.security.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
-from rivven.security.keys.operations import (
+from rivven.identity.authenticator import Authenticated
+from rivven.keys.erasure import Erasure, Step
+from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
+from rivven.keys.operations import (
     CertificateEntry,
     KeysBusy,
     Rewrapped,
@@ -28,11 +25,14 @@ from rivven.security.keys.operations import (
     Rotated,
     UnknownKeyThing,
 )
-from rivven.security.keys.public_keys import PublicKey
+from rivven.keys.public_keys import PublicKey
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from rivven_keys.provider import KekInfo
-from tests.unit.security.keys.erasure_samples import an_erasure
+from tests.unit.keys.erasure_samples import an_erasure
 
 ALICE = Principal("User", "alice")
 TOPIC_ID = UUID(int=5)

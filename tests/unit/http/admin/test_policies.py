@@ -8,12 +8,12 @@ from rivven.api.rules import Permission
 from rivven.http.admin.pages import PageQuery
 from rivven.http.admin.policies import routes
 from rivven.http.admin.routes import AdminRequest
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.identity.authenticator import Authenticated
+from rivven.rights.access import Access
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation
-from tests.unit.security.authz.cedar.policy_world import authorizer, user
+from tests.unit.rights.cedar.policy_world import authorizer, user
 
 POLICIES = """
 @id("b") forbid(principal == User::"x", action, resource);

@@ -9,15 +9,15 @@ import pytest
 from pydantic import ValidationError
 
 from rivven.api.rules import Permission
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.revocations import Revocations
 from rivven.http.admin import revocations as module
 from rivven.http.admin.routes import AdminRequest
-from rivven.metadata.broker_values import BrokerValues
-from rivven.metadata.controller import MetadataMachine
-from rivven.metadata.revocations import Revocations
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
+from rivven.identity.authenticator import Authenticated
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from rivven.api.rules import Permission
 from rivven.http.admin.routes import UNSAFE, AdminRequest
 from rivven.http.admin.secrets import routes
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.keys.secrets import RotatedSecret
+from rivven.identity.authenticator import Authenticated
+from rivven.keys.secrets import RotatedSecret
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation, Principal
 
 

@@ -11,11 +11,11 @@ from rivven.api.session import Session
 from rivven.http.admin import sessions as module
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.security.authn.authenticator import Authenticated, Credential
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.security.authz.chain import AuthorizerChain
-from rivven.security.sessions import Sessions
+from rivven.identity.authenticator import Authenticated, Credential
+from rivven.identity.sessions import Sessions
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from tests.unit.api.requests import LISTENER

@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import tokens
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.security.authn.authenticator import Authenticated, Credential
-from rivven.security.authn.token_text import parse_token
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.tasks import Tasks
+from rivven.identity.authenticator import Authenticated, Credential
+from rivven.identity.token_text import parse_token
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, PASSWORD, TokenWorld
 

@@ -12,23 +12,23 @@ from pydantic import ValidationError
 
 from rivven.api.rules import Permission
 from rivven.clock import SystemClock
+from rivven.cluster.metadata import users
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.broker_settings import broker_defaults
+from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import users as module
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.metadata import users
-from rivven.metadata.service import MetadataService
-from rivven.metadata.users import DynamicUsers
+from rivven.identity.authenticator import Authenticated
+from rivven.identity.credentials import Decoys
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.users import FileUser, Users
+from rivven.identity.verification import PasswordVerifications
 from rivven.protocol.scram import ScramMechanism
-from rivven.security.authn.authenticator import Authenticated
-from rivven.security.authn.credentials import Decoys
-from rivven.security.authn.services import AuthenticationServices
-from rivven.security.authn.users import FileUser, Users
-from rivven.security.authn.verification import PasswordVerifications
-from rivven.security.authz.access import Access
-from rivven.security.authz.authorizer import Subject
-from rivven.tasks import Tasks
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
 from rivven.testing.canary import leaks
 from rivven.testing.journal import MemoryJournal
 from rivven.types import Operation, Principal

@@ -1,0 +1,300 @@
+"""The family of access rules, and which rules a filter matches (KIP-11, KIP-290).
+
+A rule that could never apply, such as one for a wildcard of groups, is refused, because it would only look
+like protection. Where Kafka accepts such a rule it is stored, and `doubt_about` explains the problem.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Iterator
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.topic_names import name_problem
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.types import (
+    CLUSTER_NAME,
+    WILDCARD,
+    AclBinding,
+    AclFilter,
+    Operation,
+    PatternType,
+    Permission,
+    Principal,
+    ResourceType,
+)
+
+RULES_MAX = 100_000
+"""Rules in the cluster. They live in memory (about 300 bytes each) and are indexed anew when they change."""
+
+PRINCIPAL_TYPES = frozenset({"User", "Group", "Role"})
+"""Kafka knows users only; rules for groups and roles are an extension and read like them."""
+
+NAME_CHARACTERS_MAX = 1_024
+"""Longest resource, principal or host text of a rule; longer ones match nothing that exists."""
+
+
+ACLS_PER_RECORD = 500
+"""Rules per snapshot event, so that one record stays below 100 KB."""
+
+
+class AclsAdded(Struct, frozen=True):
+    """Rules that now hold."""
+
+    bindings: tuple[AclBinding, ...]
+
+
+class AclsRemoved(Struct, frozen=True):
+    """Rules that no longer hold."""
+
+    bindings: tuple[AclBinding, ...]
+
+
+class Acls:
+    """The family of access rules, in the order of their creation."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            AclsAdded,
+            "acls",
+            lambda event: str(len(event.bindings)),
+            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
+            lambda document: AclsAdded(_acls(document)),
+        ),
+        EventCodec(
+            AclsRemoved,
+            "acls-removed",
+            lambda event: str(len(event.bindings)),
+            lambda event: {"acls": [_acl_members(binding) for binding in event.bindings]},
+            lambda document: AclsRemoved(_acls(document)),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (CreateAcls, DeleteAcls, RemoveAcls)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self._bindings: dict[AclBinding, None] = {}
+        self._view: tuple[AclBinding, ...] | None = ()
+
+    @property
+    def bindings(self) -> tuple[AclBinding, ...]:
+        """All rules. They are copied once after each change."""
+        if self._view is None:
+            self._view = tuple(self._bindings)
+        return self._view
+
+    @property
+    def count(self) -> int:
+        return len(self._bindings)
+
+    def has(self, binding: AclBinding) -> bool:
+        return binding in self._bindings
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, CreateAcls):
+            return create_acls(image, command)
+        if isinstance(command, DeleteAcls):
+            return delete_acls(image, command)
+        removed = tuple(filter(self.has, dict.fromkeys(command.bindings)))
+        return ((AclsRemoved(removed),) if removed else ()), None
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        self._view = None
+        if isinstance(event, AclsAdded):
+            self._bindings.update(dict.fromkeys(event.bindings))
+        else:
+            for binding in event.bindings:
+                del self._bindings[binding]
+
+    def events(self) -> Iterator[Any]:
+        bindings = self.bindings
+        for start in range(0, len(bindings), ACLS_PER_RECORD):
+            yield AclsAdded(bindings[start : start + ACLS_PER_RECORD])
+
+
+def _acl_members(binding: AclBinding) -> list[Any]:
+    return [
+        int(binding.resource_type),
+        binding.resource_name,
+        int(binding.pattern_type),
+        binding.principal,
+        binding.host,
+        int(binding.operation),
+        int(binding.permission),
+    ]
+
+
+def _acls(document: dict[str, Any]) -> tuple[AclBinding, ...]:
+    return tuple(
+        AclBinding(
+            ResourceType(resource_type),
+            resource_name,
+            PatternType(pattern_type),
+            principal,
+            host,
+            Operation(operation),
+            Permission(permission),
+        )
+        for resource_type, resource_name, pattern_type, principal, host, operation, permission in document[
+            "acls"
+        ]
+    )
+
+
+def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], list[RivvenError | None]]:
+    """See `CreateAcls`. A rule that exists already is created again without effect."""
+    results: list[RivvenError | None] = []
+    added: dict[AclBinding, None] = {}
+    for binding in command.bindings:
+        try:
+            check_binding(binding)
+            if not image.of(Acls).has(binding):
+                if image.of(Acls).count + len(added) >= RULES_MAX:
+                    raise RivvenError(f"there can be at most {RULES_MAX} rules", ErrorCode.POLICY_VIOLATION)
+                added[binding] = None
+            results.append(None)
+        except RivvenError as error:
+            results.append(error)
+    return ((AclsAdded(tuple(added)),) if added else ()), results
+
+
+def delete_acls(
+    image: Image, command: DeleteAcls
+) -> tuple[tuple[Any, ...], list[RivvenError | list[AclBinding]]]:
+    """See `DeleteAcls`. A rule matched by two filters is reported by both and removed once."""
+    results: list[RivvenError | list[AclBinding]] = []
+    removed: dict[AclBinding, None] = {}
+    for asked in command.filters:
+        try:
+            check_filter(asked)
+            found = named(image, asked)
+            matched = matching(image.of(Acls).bindings, asked) if found is None else found
+            removed.update(dict.fromkeys(matched))
+            results.append(matched)
+        except RivvenError as error:
+            results.append(error)
+    return ((AclsRemoved(tuple(removed)),) if removed else ()), results
+
+
+def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBinding]:
+    """The rules a filter matches, in their order."""
+    return [binding for binding in bindings if matches(asked, binding)]
+
+
+def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
+    """What a filter matches that leaves nothing open: one rule or none, found without looking at all of them.
+    None for every other filter."""
+    if asked.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
+        return None
+    if asked.resource_name is None or asked.principal is None or asked.host is None:
+        return None
+    if 1 in (asked.resource_type, asked.operation, asked.permission):  # ANY, of each of them
+        return None
+    rule = AclBinding(
+        asked.resource_type,
+        asked.resource_name,
+        asked.pattern_type,
+        asked.principal,
+        asked.host,
+        asked.operation,
+        asked.permission,
+    )
+    return [rule] if image.of(Acls).has(rule) else []
+
+
+def matches(asked: AclFilter, binding: AclBinding) -> bool:
+    """Whether a filter matches a rule (semantics of Kafka's AclBindingFilter)."""
+    return (
+        asked.resource_type in (ResourceType.ANY, binding.resource_type)
+        and asked.operation in (Operation.ANY, binding.operation)
+        and asked.permission in (Permission.ANY, binding.permission)
+        and asked.principal in (None, binding.principal)
+        and asked.host in (None, binding.host)
+        and _pattern_matches(asked, binding)
+    )
+
+
+def _pattern_matches(asked: AclFilter, binding: AclBinding) -> bool:
+    name, pattern = asked.resource_name, asked.pattern_type
+    if pattern is not PatternType.MATCH:
+        return pattern in (PatternType.ANY, binding.pattern_type) and name in (None, binding.resource_name)
+    if name is None:
+        return True
+    if binding.pattern_type is PatternType.PREFIXED:
+        return name.startswith(binding.resource_name)
+    return binding.resource_name in (name, WILDCARD)
+
+
+def check_filter(asked: AclFilter) -> None:
+    """Raises InvalidRequest when a code of the filter is unknown."""
+    if 0 in (asked.resource_type, asked.pattern_type, asked.operation, asked.permission):
+        raise InvalidRequest("the filter holds an unknown code")
+
+
+def check_binding(binding: AclBinding) -> None:
+    """Raises InvalidRequest unless the rule is one that can be stored and can match."""
+    if binding.resource_type in (ResourceType.UNKNOWN, ResourceType.ANY):
+        raise InvalidRequest("a rule needs one known resource type")
+    if binding.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
+        raise InvalidRequest("the pattern type of a rule is literal or prefixed")
+    if binding.operation in (Operation.UNKNOWN, Operation.ANY):
+        raise InvalidRequest("a rule needs one known operation")
+    if binding.permission not in (Permission.ALLOW, Permission.DENY):
+        raise InvalidRequest("a rule allows or denies")
+    _check_resource(binding)
+    _check_principal(binding.principal)
+    _check_host(binding.host)
+
+
+def doubt_about(binding: AclBinding) -> str:
+    """Why a rule that can be stored fits nothing that can exist; empty for one that can match.
+
+    Kafka stores such rules, so they are not refused; who wrote one meant something else.
+    """
+    name, kind = binding.resource_name, binding.resource_type
+    if name == WILDCARD and binding.pattern_type is PatternType.PREFIXED:
+        return "prefixed '*' matches names that begin with '*' alone; every name is the literal '*'"
+    if kind is not ResourceType.TOPIC or name == WILDCARD or name_problem(name) is None:
+        return ""
+    if name.endswith(WILDCARD) and binding.pattern_type is PatternType.LITERAL:
+        return f"no topic can be called {name!r}; a prefix is written with the pattern type prefixed"
+    return f"no topic's name can begin with or be {name!r}"
+
+
+def _check_resource(binding: AclBinding) -> None:
+    name = binding.resource_name
+    if not 0 < len(name) <= NAME_CHARACTERS_MAX:
+        raise InvalidRequest(f"the resource name must have 1 to {NAME_CHARACTERS_MAX} characters")
+    if binding.resource_type is not ResourceType.CLUSTER:
+        return
+    if binding.pattern_type is PatternType.PREFIXED:
+        raise InvalidRequest("a rule about the cluster is literal")
+    if name != CLUSTER_NAME:
+        raise InvalidRequest(f"the cluster's only name is {CLUSTER_NAME}")
+
+
+def _check_principal(principal: str) -> None:
+    try:
+        kind = Principal.parse(principal).kind
+    except ValueError:
+        raise InvalidRequest("a principal is written Type:name") from None
+    if kind not in PRINCIPAL_TYPES:
+        raise InvalidRequest("principals are of type User, Group or Role (capital letter)")
+    if kind != "User" and principal == f"{kind}:{WILDCARD}":
+        raise InvalidRequest("everybody is User:*; a wildcard of groups or roles matches nobody")
+    if len(principal) > NAME_CHARACTERS_MAX:
+        raise InvalidRequest(f"a principal has at most {NAME_CHARACTERS_MAX} characters")
+
+
+def _check_host(host: str) -> None:
+    if host == WILDCARD:
+        return
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        raise InvalidRequest("the host of a rule is '*' or one IP address") from None

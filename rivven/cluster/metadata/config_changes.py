@@ -1,0 +1,152 @@
+"""Deciding about settings of topics and of the broker: parsing, SET/DELETE/APPEND/SUBTRACT, contradictions.
+
+Pure. The tables in `config` know names, types and bounds; this module knows what may be done with them
+(KIP-339). Stored values are canonical texts, so equal settings compare equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE, BrokerValues
+from rivven.cluster.metadata.commands import (
+    AlterBrokerConfigs,
+    AlterTopicConfigs,
+    ConfigChange,
+    ConfigOperation,
+)
+from rivven.cluster.metadata.topic_settings import KNOWN, canonical, running_config
+from rivven.config.broker_settings import BROKER_SETTINGS, topic_defaults
+from rivven.config.settings import Kind, Setting, SettingError, SettingValue
+from rivven.errors import InvalidConfig, InvalidRequest
+
+FIXED_OF_INTERNAL = frozenset({"cleanup.policy"})
+"""Settings of the broker's own topics that nobody may change: without compaction groups would be lost."""
+
+
+def parsed_topic_value(name: str, text: str) -> str:
+    """The canonical text of a topic setting's value; raises InvalidConfig."""
+    return _canonical(_setting(KNOWN, name, "topic"), text)
+
+
+def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> dict[str, str]:
+    """`own` if it makes a configuration with these defaults; raises InvalidConfig for contradictions."""
+    try:
+        running_config(own, defaults)
+    except SettingError as error:
+        raise InvalidConfig(str(error)) from None
+    return own
+
+
+def altered_topic_configs(
+    current: Mapping[str, str], command: AlterTopicConfigs, defaults: Mapping[str, str], *, internal: bool
+) -> dict[str, str]:
+    """A topic's own settings after the command."""
+    configs = _changed(KNOWN, "topic", current, command.changes, command.replace, defaults)
+    if internal:
+        for name in FIXED_OF_INTERNAL:
+            if configs.get(name) != current.get(name):
+                raise InvalidConfig(f"{name} of the broker's own topics is fixed")
+    return checked_topic_configs(configs, defaults)
+
+
+def altered_broker_configs(
+    dynamic: Mapping[str, Mapping[str, str]],
+    command: AlterBrokerConfigs,
+    broker: BrokerValues,
+    topic_configs: Iterable[Mapping[str, str]],
+) -> dict[str, str]:
+    """The settings of the command's scope after it. They may not contradict any of `topic_configs`."""
+    node_id, static = broker.node_id, broker.static
+    if command.scope not in (CLUSTER_SCOPE, str(node_id)):
+        raise InvalidRequest("there is no such broker")
+    current = dynamic.get(command.scope, {})
+    for change in command.changes:
+        if change.operation == ConfigOperation.DELETE and change.name not in current:
+            continue
+        if not _setting(BROKER_SETTINGS, change.name, "broker").mutable:
+            raise InvalidConfig(f"{change.name} cannot be changed while the broker runs")
+    defaults = {name: text for name, value in static.items() if (text := _text(name, value)) is not None}
+    configs = _changed(BROKER_SETTINGS, "broker", current, command.changes, command.replace, defaults)
+    _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)
+    return configs
+
+
+def _check_topics_still_work(
+    topic_configs: Iterable[Mapping[str, str]],
+    dynamic: Mapping[str, Mapping[str, str]],
+    node_id: int,
+    static: Mapping[str, SettingValue],
+) -> None:
+    """Defaults apply to every topic: refuse one that contradicts what some topic has set itself."""
+    values = dict(static)
+    for scope in (CLUSTER_SCOPE, str(node_id)):
+        for name, text in dynamic.get(scope, {}).items():
+            values[name] = BROKER_SETTINGS[name].parse(text)
+    defaults = topic_defaults(values)
+    checked_topic_configs({}, defaults)
+    for configs in topic_configs:
+        if configs:
+            try:
+                running_config(configs, defaults)
+            except SettingError as error:
+                raise InvalidConfig(f"a topic's own settings contradict it: {error.reason}") from None
+
+
+def _changed(
+    table: Mapping[str, Setting],
+    noun: str,
+    current: Mapping[str, str],
+    changes: Sequence[ConfigChange],
+    replace: bool,
+    defaults: Mapping[str, str],
+) -> dict[str, str]:
+    names = [change.name for change in changes]
+    if len(set(names)) != len(names):
+        raise InvalidRequest("a setting is named twice")
+    configs = {} if replace else dict(current)
+    for change in changes:
+        if change.operation == ConfigOperation.DELETE:
+            configs.pop(change.name, None)  # whatever the name: what is not set is deleted already
+            continue
+        setting = _setting(table, change.name, noun)
+        if change.operation not in ConfigOperation.__members__.values():
+            raise InvalidRequest(f"{change.operation} is not a known operation")
+        if change.value is None:
+            raise InvalidRequest(f"{change.name}: a value is missing")
+        if change.operation == ConfigOperation.SET:
+            configs[change.name] = _canonical(setting, change.value)
+        else:
+            present = configs.get(change.name, defaults.get(change.name, ""))
+            configs[change.name] = _edited_list(setting, present, change.operation, change.value)
+    return configs
+
+
+def _edited_list(setting: Setting, present: str, operation: int, text: str) -> str:
+    if setting.type is not Kind.LIST:
+        raise InvalidConfig(f"{setting.name} is not a list")
+    named = [member for member in _canonical(setting, text).split(",") if member]
+    members = [member for member in present.split(",") if member]
+    if operation == ConfigOperation.APPEND:
+        members += [member for member in named if member not in members]
+    else:
+        members = [member for member in members if member not in named]
+    return _canonical(setting, ",".join(members))
+
+
+def _setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
+    setting = table.get(name)
+    if setting is None:
+        raise InvalidConfig(f"{name} is not a {noun} setting this broker enforces")
+    return setting
+
+
+def _canonical(setting: Setting, text: str) -> str:
+    try:
+        return canonical(setting, text)
+    except ValueError as error:
+        raise InvalidConfig(f"{setting.name}: {error}") from None
+
+
+def _text(name: str, value: SettingValue) -> str | None:
+    return BROKER_SETTINGS[name].format(value)

@@ -1,0 +1,133 @@
+"""What a topic's or the broker's settings are and where each value comes from (KIP-226, KIP-569).
+
+Pure. Every setting of the tables has an entry; sources and the order of synonyms are Kafka's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import IntEnum
+from itertools import dropwhile
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.topic_settings import FIXED, KNOWN
+from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
+from rivven.config.settings import Setting, SettingValue
+
+
+class ConfigSource(IntEnum):
+    """Where a value comes from (wire codes of DescribeConfigs)."""
+
+    DYNAMIC_TOPIC = 1
+    DYNAMIC_BROKER = 2
+    DYNAMIC_DEFAULT_BROKER = 3
+    STATIC_BROKER = 4
+    DEFAULT = 5
+
+
+class Synonym(Struct, frozen=True):
+    """One place a value could come from."""
+
+    name: str
+    value: str | None
+    source: ConfigSource
+
+
+class ConfigEntry(Struct, frozen=True):
+    """One setting. `synonyms` begins with the place that counts."""
+
+    setting: Setting
+    value: str | None
+    source: ConfigSource
+    read_only: bool
+    synonyms: tuple[Synonym, ...]
+
+
+class BrokerLayers(Struct, frozen=True):
+    """Where broker settings come from, highest first: this node, the cluster, the file, the defaults."""
+
+    node: Mapping[str, str]
+    cluster: Mapping[str, str]
+    static: Mapping[str, SettingValue]
+    explicit: Collection[str]
+    """Names of `static` that the configuration file set; the rest of it are defaults."""
+
+    @classmethod
+    def of(
+        cls,
+        dynamic: Mapping[str, Mapping[str, str]],
+        node_id: int,
+        static: Mapping[str, SettingValue],
+        explicit: Collection[str],
+    ) -> BrokerLayers:
+        """The layers of an image's `broker_configs` over the static settings."""
+        return cls(dynamic.get(str(node_id), {}), dynamic.get(CLUSTER_SCOPE, {}), static, explicit)
+
+    def places(self, name: str) -> Iterator[Synonym]:
+        """Every place that gives the setting a value, the one that counts first."""
+        setting = BROKER_SETTINGS[name]
+        if name in self.node:
+            yield Synonym(name, self.node[name], ConfigSource.DYNAMIC_BROKER)
+        if name in self.cluster:
+            yield Synonym(name, self.cluster[name], ConfigSource.DYNAMIC_DEFAULT_BROKER)
+        if name in self.explicit:
+            yield Synonym(name, setting.format(self.static[name]), ConfigSource.STATIC_BROKER)
+        if setting.default is not None:
+            yield Synonym(name, setting.format(setting.default), ConfigSource.DEFAULT)
+
+
+def topic_entries(
+    own: Mapping[str, str],
+    layers: BrokerLayers,
+    defaults: Mapping[str, str],
+    wanted: Collection[str] | None = None,
+) -> list[ConfigEntry]:
+    """Settings of a topic, all or the wanted ones, by name. `defaults` as the broker gives them now."""
+    entries = []
+    for name in _names(KNOWN, wanted):
+        setting = KNOWN[name]
+        places = list(_topic_places(name, own, layers))
+        source = places[0].source if places else ConfigSource.DEFAULT
+        value = own[name] if name in own else defaults.get(name, setting.format(setting.default))
+        entries.append(ConfigEntry(setting, value, source, False, tuple(places)))
+    return entries
+
+
+def _topic_places(name: str, own: Mapping[str, str], layers: BrokerLayers) -> Iterator[Synonym]:
+    if name in own:
+        yield Synonym(name, own[name], ConfigSource.DYNAMIC_TOPIC)
+    names = () if name in FIXED else synonyms_of(name)
+    places = (place for broker_name in names for place in layers.places(broker_name))
+    # As Kafka: a coarser unit alone (log.retention.hours) is no synonym.
+    yield from dropwhile(lambda place: place.name != names[0], places)
+
+
+def broker_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
+    """Settings of this broker, all or the wanted ones, by name."""
+    entries = []
+    for name in _names(BROKER_SETTINGS, wanted):
+        setting = BROKER_SETTINGS[name]
+        places = tuple(layers.places(name))
+        value = places[0].value if places else None
+        source = places[0].source if places else ConfigSource.DEFAULT
+        entries.append(ConfigEntry(setting, value, source, not setting.mutable, places))
+    return entries
+
+
+def cluster_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
+    """The dynamic settings of all brokers (resource name ""): only what is set."""
+    entries = []
+    for name in _names(layers.cluster, wanted):
+        value = layers.cluster[name]
+        places = (Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER),)
+        entries.append(
+            ConfigEntry(BROKER_SETTINGS[name], value, ConfigSource.DYNAMIC_DEFAULT_BROKER, False, places)
+        )
+    return entries
+
+
+def _names(table: Iterable[str], wanted: Collection[str] | None) -> list[str]:
+    names = sorted(table)
+    return names if wanted is None else [name for name in names if name in wanted]

@@ -1,0 +1,43 @@
+"""The metadata machine. It passes each command to the family that decides it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from rivven.cluster.metadata import records
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.image import FAMILIES, MetadataImage
+from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
+from rivven.machine.state_machine import JournalRecord, Outcome, Wake
+
+_FAMILY_OF_COMMAND = {command: family for family in FAMILIES for command in family.commands}
+
+
+class MetadataMachine:
+    """Implements `machine.state_machine.StateMachine`."""
+
+    def __init__(self, broker: BrokerValues, topic_names: TopicNameRule = ANY_NAME) -> None:
+        self.image = MetadataImage(broker, topic_names)
+
+    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+        if isinstance(command, Wake):
+            return Outcome()
+        assert ticket is not None
+        family = _FAMILY_OF_COMMAND.get(type(command))
+        if family is None:
+            raise TypeError(f"not a metadata command: {type(command).__name__}")
+        events, reply = self.image.of(family).decide(command, self.image, now_ms)
+        return Outcome(events=events, replies=((ticket, reply),))
+
+    def apply(self, event: Any) -> None:
+        self.image.apply(event)
+
+    def snapshot(self) -> Iterable[Any]:
+        return self.image.events()
+
+    def encode(self, event: Any) -> JournalRecord:
+        return records.encode(event)
+
+    def decode(self, record: JournalRecord) -> Any:
+        return records.decode(record)

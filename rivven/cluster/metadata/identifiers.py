@@ -1,0 +1,80 @@
+"""The family of identifiers: the id of the cluster, and the producer ids that are taken."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.errors import InvalidRequest
+
+PRODUCER_IDS_PER_BLOCK_MAX = 100_000
+"""Ids one reservation may take; a block is lost at every restart, and there are 2^63 ids."""
+
+PRODUCER_ID_MAX = 2**63 - 1
+
+
+class ClusterInitialised(Struct, frozen=True):
+    """The first event of a cluster. `cluster_id` is 22 characters of base64url, as Kafka's."""
+
+    cluster_id: str
+
+
+class ProducerIdsReserved(Struct, frozen=True):
+    """Producer ids below `next_id` may be in use and are never given out again."""
+
+    next_id: int
+
+
+class Identifiers:
+    """The cluster id is set once, and producer ids only rise."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            ClusterInitialised,
+            "cluster",
+            lambda event: event.cluster_id,
+            lambda event: {"cluster_id": event.cluster_id},
+            lambda document: ClusterInitialised(document["cluster_id"]),
+        ),
+        EventCodec(
+            ProducerIdsReserved,
+            "producer-ids",
+            lambda event: str(event.next_id),
+            lambda event: {"next": event.next_id},
+            lambda document: ProducerIdsReserved(document["next"]),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (InitialiseCluster, ReserveProducerIds)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.cluster_id = ""
+        self.next_producer_id = 0
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, InitialiseCluster):
+            if self.cluster_id:
+                return (), self.cluster_id
+            return (ClusterInitialised(command.cluster_id),), command.cluster_id
+        first, count = self.next_producer_id, command.count
+        if not 0 < count <= PRODUCER_IDS_PER_BLOCK_MAX or first > PRODUCER_ID_MAX - count:
+            raise InvalidRequest("producer ids cannot be reserved")
+        return (ProducerIdsReserved(first + count),), first
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case ClusterInitialised(cluster_id):
+                self.cluster_id = cluster_id
+            case ProducerIdsReserved(next_id):
+                self.next_producer_id = next_id
+
+    def events(self) -> Iterator[Any]:
+        if self.cluster_id:
+            yield ClusterInitialised(self.cluster_id)
+        if self.next_producer_id:
+            yield ProducerIdsReserved(self.next_producer_id)

@@ -1,0 +1,68 @@
+"""The metadata image: all families together, with shortcuts to what requests read most often.
+
+The values that it returns are immutable and carry versions, which caches can use as keys.
+"""
+
+from __future__ import annotations
+
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.audit_heads import AuditHeads
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.family import Family, Image
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.quotas import QuotaFamily
+from rivven.cluster.metadata.revocations import Revocations
+from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
+from rivven.cluster.metadata.topics import BrokerConfigs, Topics
+from rivven.cluster.metadata.users import Credentials, UserSettingsFamily
+from rivven.types import AclBinding
+
+FAMILIES: tuple[type[Family], ...] = (
+    Identifiers,
+    Topics,
+    BrokerConfigs,
+    Credentials,
+    Acls,
+    UserSettingsFamily,
+    Tokens,
+    Revocations,
+    Roles,
+    QuotaFamily,
+    AuditHeads,
+)
+"""Every kind of metadata, in the order of a snapshot."""
+
+
+class MetadataImage(Image):
+    """May be read at any time on the event loop. An image that decides nothing needs no arguments."""
+
+    def __init__(self, broker: BrokerValues | None = None, topic_names: TopicNameRule = ANY_NAME) -> None:
+        super().__init__(FAMILIES, broker or BrokerValues(0, {}), topic_names)
+        topics, credentials = self.of(Topics), self.of(Credentials)
+        self.topics = topics.by_name
+        self.topics_by_id = topics.by_id
+        self.view = topics.view
+        self.broker_configs = self.of(BrokerConfigs).by_scope
+        self.scram_verifier = credentials.verifier
+        self.scram_users = credentials.users
+        self.scram_credentials = credentials.verifiers
+        self._acls = self.of(Acls)
+
+    @property
+    def cluster_id(self) -> str:
+        return self.of(Identifiers).cluster_id
+
+    @property
+    def partition_count(self) -> int:
+        return self.of(Topics).partition_count
+
+    @property
+    def acls(self) -> tuple[int, tuple[AclBinding, ...]]:
+        """The version of the access rules, and the rules."""
+        return self._acls.version, self._acls.bindings
+
+    @property
+    def has_credentials(self) -> bool:
+        return self.of(Credentials).user_count > 0

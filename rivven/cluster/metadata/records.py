@@ -1,0 +1,52 @@
+"""How the events of all families are stored in the journal.
+
+Pure. A record's value is one version byte and a JSON object; its key names what the event is about, for
+people who read a dump. Additions to a version are new optional members; anything else is a new version byte,
+which only the records have that need it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from rivven.cluster.metadata.image import FAMILIES
+from rivven.cluster.metadata.topic_settings import newer_than_first
+from rivven.machine.state_machine import JournalRecord
+
+FIRST_VERSION = 1
+FORMAT_VERSION = 2
+"""What brokers of the first version would misread: super users, and settings of topics they do not know."""
+
+
+_FAMILY_CODECS = {codec.event: codec for family in FAMILIES for codec in family.codecs}
+_DECODERS = {codec.kind: codec.build for codec in _FAMILY_CODECS.values()}
+
+
+def encode(event: Any) -> JournalRecord:
+    """The event as a journal record."""
+    codec = _FAMILY_CODECS[type(event)]
+    kind, key, members = codec.kind, codec.key(event), codec.members(event)
+    document = {"kind": kind, **members}
+    text = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    return JournalRecord(f"{kind}/{key}".encode(), bytes((_version_of(members),)) + text.encode())
+
+
+def _version_of(members: Mapping[str, Any]) -> int:
+    newer = "super" in members or newer_than_first(members.get("configs", {}))
+    return FORMAT_VERSION if newer else FIRST_VERSION
+
+
+def decode(record: JournalRecord) -> Any:
+    """The event of a record. Raises ValueError for a newer version, an unknown kind or a malformed value."""
+    value = record.value
+    if not value:
+        raise ValueError("an empty metadata record")
+    if not FIRST_VERSION <= value[0] <= FORMAT_VERSION:
+        raise ValueError(f"metadata record version {value[0]}, this broker reads up to {FORMAT_VERSION}")
+    try:
+        document = json.loads(value[1:])
+        return _DECODERS[document["kind"]](document)
+    except (KeyError, TypeError, AttributeError, ValueError) as error:
+        raise ValueError(f"unreadable metadata record: {error!r}") from error

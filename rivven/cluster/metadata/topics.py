@@ -1,0 +1,403 @@
+"""The families of topics and of the broker settings that give topics their defaults.
+
+They share a module because each checks its changes against the other. A refusal carries Kafka's error code,
+and its text names nothing that the client did not send.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, ClassVar
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.commands import (
+    DEFAULT,
+    AlterBrokerConfigs,
+    AlterTopicConfigs,
+    CreatePartitions,
+    CreateTopic,
+    DeleteTopic,
+)
+from rivven.cluster.metadata.config_changes import (
+    altered_broker_configs,
+    altered_topic_configs,
+    checked_topic_configs,
+    parsed_topic_value,
+)
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+
+PARTITIONS_PER_TOPIC_MAX = 10_000
+"""Most partitions one topic may have: what one node is measured to start with in five seconds."""
+
+PARTITIONS_TOTAL_MAX = 20_000
+"""Most partitions of the node: each costs memory (about 25 KB) and files for as long as it lives."""
+
+NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
+"""Shared by every topic without settings of its own."""
+
+
+class Topic(Struct, frozen=True):
+    """One topic. `version` changes whenever anything about it does; `configs` are its own settings only."""
+
+    name: str
+    topic_id: UUID
+    partitions: int
+    configs: Mapping[str, str]
+    internal: bool
+    version: int
+
+
+class TopicsView(Struct, frozen=True):
+    """The topics of one moment: no later change shows in it."""
+
+    topics: Mapping[str, Topic]
+    topics_by_id: Mapping[UUID, Topic]
+
+
+class TopicCreated(Struct, frozen=True):
+    """A topic came to be; `configs` are its own settings, as text by Kafka name."""
+
+    name: str
+    topic_id: UUID
+    partitions: int
+    configs: Mapping[str, str]
+    internal: bool
+
+
+class TopicDeleted(Struct, frozen=True):
+    """A topic ceased to be; its id never returns."""
+
+    topic_id: UUID
+
+
+class PartitionsAdded(Struct, frozen=True):
+    """A topic has grown to `partitions` in total."""
+
+    topic_id: UUID
+    partitions: int
+
+
+class TopicConfigsChanged(Struct, frozen=True):
+    """All settings a topic has of its own, after the change."""
+
+    topic_id: UUID
+    configs: Mapping[str, str]
+
+
+class BrokerConfigsChanged(Struct, frozen=True):
+    """All dynamic broker settings of one scope after the change; scope "" is the whole cluster, else a node
+    id.
+    """
+
+    scope: str
+    configs: Mapping[str, str]
+
+
+class Topics:
+    """The family of topics, with their partition counts and their own settings."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            TopicCreated,
+            "topic",
+            lambda event: event.name,
+            lambda event: {
+                "name": event.name,
+                "id": event.topic_id.hex,
+                "partitions": event.partitions,
+                **({"configs": dict(event.configs)} if event.configs else {}),
+                **({"internal": True} if event.internal else {}),
+            },
+            lambda document: TopicCreated(
+                document["name"],
+                UUID(document["id"]),
+                document["partitions"],
+                document.get("configs", {}),
+                document.get("internal", False),
+            ),
+        ),
+        EventCodec(
+            TopicDeleted,
+            "topic-deleted",
+            lambda event: event.topic_id.hex,
+            lambda event: {"id": event.topic_id.hex},
+            lambda document: TopicDeleted(UUID(document["id"])),
+        ),
+        EventCodec(
+            PartitionsAdded,
+            "partitions",
+            lambda event: event.topic_id.hex,
+            lambda event: {"id": event.topic_id.hex, "partitions": event.partitions},
+            lambda document: PartitionsAdded(UUID(document["id"]), document["partitions"]),
+        ),
+        EventCodec(
+            TopicConfigsChanged,
+            "topic-configs",
+            lambda event: event.topic_id.hex,
+            lambda event: {"id": event.topic_id.hex, "configs": dict(event.configs)},
+            lambda document: TopicConfigsChanged(UUID(document["id"]), document["configs"]),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_name: dict[str, Topic] = {}
+        self.by_id: dict[UUID, Topic] = {}
+        self._topics_view: TopicsView | None = None
+        self.partition_count = 0
+        self._collisions: dict[str, str] = {}
+
+    def view(self) -> TopicsView:
+        """The topics as they are now, for an answer that takes more than one turn of the loop; copied once
+        after each change."""
+        if self._topics_view is None:
+            self._topics_view = TopicsView(self.by_name.copy(), self.by_id.copy())
+        return self._topics_view
+
+    def name_in_the_way(self, name: str) -> str | None:
+        """The existing topic whose name collides with `name`, which may be `name` itself."""
+        return self._collisions.get(collision_key(name))
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, DeleteTopic):
+            return _delete_topic(self, command)
+        if isinstance(command, CreatePartitions):
+            return _create_partitions(self, command, image.broker.node_id)
+        dynamic = image.of(BrokerConfigs).by_scope
+        defaults = image.broker.topic_defaults(dynamic)
+        if isinstance(command, AlterTopicConfigs):
+            return _alter_configs(self, command, defaults)
+        problem = None if command.internal else image.topic_names.problem(command.name)
+        if problem is not None:
+            raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
+        partitions = image.broker.values(dynamic)["num.partitions"]
+        assert isinstance(partitions, int)
+        return _create_topic(self, command, image.broker.node_id, partitions, defaults)
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case TopicCreated(name, topic_id, partitions, configs, internal):
+                self._put(Topic(name, topic_id, partitions, configs or NO_CONFIGS, internal, self.version))
+                self._collisions[collision_key(name)] = name
+                self.partition_count += partitions
+            case TopicDeleted(topic_id):
+                topic = self.by_id.pop(topic_id)
+                self._topics_view = None
+                del self.by_name[topic.name]
+                del self._collisions[collision_key(topic.name)]
+                self.partition_count -= topic.partitions
+            case PartitionsAdded(topic_id, partitions):
+                topic = self.by_id[topic_id]
+                self.partition_count += partitions - topic.partitions
+                self._put(replace(topic, partitions=partitions, version=self.version))
+            case TopicConfigsChanged(topic_id, configs):
+                topic = self.by_id[topic_id]
+                self._put(replace(topic, configs=configs or NO_CONFIGS, version=self.version))
+
+    def _put(self, topic: Topic) -> None:
+        self._topics_view = None
+        self.by_name[topic.name] = topic
+        self.by_id[topic.topic_id] = topic
+
+    def events(self) -> Iterator[Any]:
+        for topic in self.by_name.values():
+            yield TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
+
+
+class BrokerConfigs:
+    """The family of dynamic broker settings. A scope is "" for the cluster, or a node id as text."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            BrokerConfigsChanged,
+            "broker-configs",
+            lambda event: event.scope,
+            lambda event: {"scope": event.scope, "configs": dict(event.configs)},
+            lambda document: BrokerConfigsChanged(document["scope"], document["configs"]),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (AlterBrokerConfigs,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_scope: dict[str, Mapping[str, str]] = {}
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        topic_configs = (topic.configs for topic in image.of(Topics).by_name.values())
+        configs = altered_broker_configs(self.by_scope, command, image.broker, topic_configs)
+        if command.validate_only or configs == self.by_scope.get(command.scope, {}):
+            return (), None
+        return (BrokerConfigsChanged(command.scope, configs),), None
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        if event.configs:
+            self.by_scope[event.scope] = event.configs
+        else:
+            self.by_scope.pop(event.scope, None)
+
+    def events(self) -> Iterator[Any]:
+        return (BrokerConfigsChanged(scope, configs) for scope, configs in self.by_scope.items())
+
+
+def _alter_configs(topics: Topics, command: AlterTopicConfigs, defaults: Mapping[str, str]) -> Decided:
+    topic = topics.by_name.get(command.name)
+    if topic is None:
+        raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    configs = altered_topic_configs(topic.configs, command, defaults, internal=topic.internal)
+    if command.validate_only or configs == topic.configs:
+        return (), None
+    return (TopicConfigsChanged(topic.topic_id, configs),), None
+
+
+def _create_topic(
+    topics: Topics,
+    command: CreateTopic,
+    node_id: int,
+    default_partitions: int,
+    defaults: Mapping[str, str],
+) -> Decided:
+    """See `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
+    _check_name(topics, command)
+    configs = _own_configs(command.configs, defaults)
+    partitions = _partition_count(command, node_id, default_partitions)
+    _check_room(topics, partitions, partitions)
+    topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0)
+    if command.validate_only:
+        return (), topic
+    event = TopicCreated(command.name, command.topic_id, partitions, configs, command.internal)
+    return (event,), topic
+
+
+def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
+    topic = topics.by_id.get(command.topic_id)
+    if topic is None:
+        raise RivvenError("there is no topic with this id", ErrorCode.UNKNOWN_TOPIC_ID)
+    if topic.internal:
+        raise RivvenError("the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
+    return (TopicDeleted(topic.topic_id),), topic
+
+
+def _create_partitions(topics: Topics, command: CreatePartitions, node_id: int) -> Decided:
+    topic = topics.by_name.get(command.name)
+    if topic is None:
+        raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    if topic.internal:
+        raise RivvenError(
+            "the partition count of the broker's own topics is fixed", ErrorCode.INVALID_TOPIC_EXCEPTION
+        )
+    added = command.count - topic.partitions
+    if added <= 0:
+        raise RivvenError(
+            f"the topic has {topic.partitions} partitions; {command.count} would not be more",
+            ErrorCode.INVALID_PARTITIONS,
+        )
+    if command.assignments is not None:
+        if len(command.assignments) != added:
+            raise RivvenError(
+                f"{len(command.assignments)} assignments for {added} new partitions",
+                ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            )
+        for replicas in command.assignments:
+            _check_replicas(replicas, node_id)
+    _check_room(topics, added, command.count)
+    grown = Topic(topic.name, topic.topic_id, command.count, topic.configs, topic.internal, 0)
+    if command.validate_only:
+        return (), grown
+    return (PartitionsAdded(topic.topic_id, command.count),), grown
+
+
+def _check_name(topics: Topics, command: CreateTopic) -> None:
+    name = command.name
+    problem = name_problem(name)
+    if problem is None and name in RESERVED_TOPICS and not command.internal:
+        if name in topics.by_name:
+            raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
+        problem = "the name is reserved for the broker"
+    if problem is not None:
+        raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
+    existing = topics.name_in_the_way(name)
+    if existing == name:
+        raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
+    if existing is not None:
+        # The other name is not told: the asker may not be allowed to see it.
+        raise RivvenError(
+            "a topic exists whose name differs only in '.' and '_', which metrics cannot tell apart",
+            ErrorCode.INVALID_TOPIC_EXCEPTION,
+        )
+
+
+def _own_configs(configs: Sequence[tuple[str, str | None]], defaults: Mapping[str, str]) -> dict[str, str]:
+    own: dict[str, str] = {}
+    for name, value in configs:
+        if value is None:
+            raise InvalidConfig(f"{name}: a value is missing")
+        if name in own:
+            raise InvalidRequest(f"{name} is given twice")
+        own[name] = parsed_topic_value(name, value)
+    return checked_topic_configs(own, defaults)
+
+
+def _partition_count(command: CreateTopic, node_id: int, default_partitions: int) -> int:
+    """The number of partitions, from the count or the manual assignments."""
+    if command.assignments:
+        if command.partitions != DEFAULT or command.replication_factor != DEFAULT:
+            raise InvalidRequest("a count or replication factor and manual assignments exclude each other")
+        return _assigned_count(command.assignments, node_id)
+    if command.replication_factor != DEFAULT:
+        if command.replication_factor <= 0:
+            raise RivvenError(
+                "the replication factor must be positive, or -1 for the default",
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+            )
+        if command.replication_factor > 1:
+            raise RivvenError(
+                f"replication factor {command.replication_factor} is larger than the number of brokers, 1",
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+            )
+    if command.partitions == DEFAULT:
+        return default_partitions
+    if command.partitions <= 0:
+        raise RivvenError(
+            "the number of partitions must be positive, or -1 for the default", ErrorCode.INVALID_PARTITIONS
+        )
+    return command.partitions
+
+
+def _assigned_count(assignments: tuple[tuple[int, tuple[int, ...]], ...], node_id: int) -> int:
+    indexes = [index for index, _ in assignments]
+    if sorted(indexes) != list(range(len(indexes))):
+        raise RivvenError(
+            "assigned partitions must be numbered from 0 without gaps or repetitions",
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+        )
+    for _, replicas in assignments:
+        _check_replicas(replicas, node_id)
+    return len(assignments)
+
+
+def _check_replicas(replicas: tuple[int, ...], node_id: int) -> None:
+    if replicas != (node_id,):
+        raise RivvenError(
+            f"every partition is assigned to exactly one broker, {node_id}",
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+        )
+
+
+def _check_room(topics: Topics, added: int, total: int) -> None:
+    if total > PARTITIONS_PER_TOPIC_MAX:
+        raise RivvenError(
+            f"a topic may have at most {PARTITIONS_PER_TOPIC_MAX} partitions", ErrorCode.INVALID_PARTITIONS
+        )
+    if topics.partition_count + added > PARTITIONS_TOTAL_MAX:
+        raise RivvenError(
+            f"this broker holds at most {PARTITIONS_TOTAL_MAX} partitions", ErrorCode.POLICY_VIOLATION
+        )

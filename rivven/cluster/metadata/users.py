@@ -1,0 +1,436 @@
+"""The two families that describe users: their credentials, and their settings (enabled, groups).
+
+A user exists while it has a credential. Its settings and tokens end with the last credential, so that a name
+that is used again inherits nothing. Roles are a family of their own.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.protocol.scram import (
+    ITERATIONS_MAX,
+    ITERATIONS_MIN,
+    ScramMechanism,
+    ScramVerifier,
+    verifier_from_salted_password,
+)
+from rivven.types import Principal
+
+SALT_BYTES_MAX = 1_024
+"""Far above the 16 to 32 bytes in use; the salt travels in every login."""
+
+USER_CHARACTERS_MAX = 256
+"""A user name stands in every decision's cache key and in logs."""
+
+USERS_MAX = 100_000
+"""All credentials live in memory, about 1 KB per user."""
+
+Result = dict[str, RivvenError | None]
+
+
+GROUPS_PER_USER_MAX = 100
+"""Every group is looked up in every decision about the user."""
+
+GROUP_CHARACTERS_MAX = 256
+"""As user names: a group stands in rules, cache keys and logs."""
+
+
+class UserSettings(Struct, frozen=True):
+    """The settings of one user; `groups` are sorted. A super user may do everything, whatever the rules."""
+
+    enabled: bool = True
+    groups: tuple[str, ...] = ()
+    super_user: bool = False
+
+
+DEFAULTS = UserSettings()
+"""What holds for a user nobody said anything about."""
+
+
+class UserSettingsChanged(Struct, frozen=True):
+    """All settings of a user after the change."""
+
+    user: str
+    settings: UserSettings
+
+
+class UserForgotten(Struct, frozen=True):
+    """A user lost its last credential, and with it its settings."""
+
+    user: str
+
+
+class AlterUser(Struct, frozen=True):
+    """Enable or disable a user (None: as it is), add it to groups and take it out of groups, and make a super
+    user one like others.
+
+    Reply: the `UserSettings` that hold now. Refused with RESOURCE_NOT_FOUND when there is no such user.
+    """
+
+    user: str
+    enabled: bool | None = None
+    add_groups: tuple[str, ...] = ()
+    remove_groups: tuple[str, ...] = ()
+    demote: bool = False
+
+
+class UserSettingsFamily:
+    """Implements `metadata.family.Family`."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            UserSettingsChanged,
+            "user",
+            lambda event: str(event.user),
+            lambda event: {
+                "user": event.user,
+                "enabled": event.settings.enabled,
+                "groups": list(event.settings.groups),
+                **({"super": True} if event.settings.super_user else {}),
+            },
+            lambda document: UserSettingsChanged(
+                document["user"],
+                UserSettings(
+                    bool(document["enabled"]), tuple(document["groups"]), bool(document.get("super", False))
+                ),
+            ),
+        ),
+        EventCodec(
+            UserForgotten,
+            "user-forgotten",
+            lambda event: str(event.user),
+            lambda event: {"user": event.user},
+            lambda document: UserForgotten(document["user"]),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (AlterUser,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self._settings: dict[str, UserSettings] = {}
+
+    def settings(self, user: str) -> UserSettings:
+        """What holds for a user, whether it exists or not."""
+        return self._settings.get(user, DEFAULTS)
+
+    def has_settings(self, user: str) -> bool:
+        """Whether the user has any that are not the defaults."""
+        return user in self._settings
+
+    def groups(self) -> frozenset[str]:
+        """Every group some user is in."""
+        return frozenset(group for settings in self._settings.values() for group in settings.groups)
+
+    def super_users(self) -> Iterator[str]:
+        """Every super user."""
+        return (user for user, settings in self._settings.items() if settings.super_user)
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], UserSettings]:
+        """See `AlterUser`."""
+        if not image.of(Credentials).verifiers(command.user):
+            raise RivvenError(f"there is no user {command.user}", ErrorCode.RESOURCE_NOT_FOUND)
+        present = self.settings(command.user)
+        for group in command.add_groups:  # one that stays may be older than a rule about names
+            check_group(group)
+        groups = (set(present.groups) - set(command.remove_groups)) | set(command.add_groups)
+        enabled = present.enabled if command.enabled is None else command.enabled
+        wanted = settings_in(groups, enabled, super_user=present.super_user and not command.demote)
+        events = () if wanted == present else (UserSettingsChanged(command.user, wanted),)
+        return events, wanted
+
+    def apply(self, event: Any, version: int) -> None:
+        """See `Family.apply`."""
+        self.version = version
+        if isinstance(event, UserSettingsChanged) and event.settings != DEFAULTS:
+            self._settings[event.user] = event.settings
+        else:
+            self._settings.pop(event.user, None)
+
+    def events(self) -> Iterator[Any]:
+        """See `Family.events`."""
+        return (UserSettingsChanged(user, settings) for user, settings in self._settings.items())
+
+
+def settings_in(groups: Iterable[str], enabled: bool = True, *, super_user: bool = False) -> UserSettings:
+    """Settings of a user in these groups. Raises InvalidRequest when there are too many."""
+    distinct = tuple(sorted(set(groups)))
+    if len(distinct) > GROUPS_PER_USER_MAX:
+        raise InvalidRequest(f"a user is in at most {GROUPS_PER_USER_MAX} groups")
+    return UserSettings(enabled, distinct, super_user)
+
+
+def check_group(name: str) -> None:
+    """Raises InvalidRequest for a text that cannot name a group."""
+    if not 0 < len(name) <= GROUP_CHARACTERS_MAX:
+        raise InvalidRequest(f"a group's name has 1 to {GROUP_CHARACTERS_MAX} characters")
+    if not name.isprintable() or name != name.strip() or name == "*":
+        raise InvalidRequest("a group's name is printable, has no space at its ends and is not *")
+
+
+class ScramUpserted(Struct, frozen=True):
+    """A user got or changed the credential of one mechanism."""
+
+    user: str
+    verifier: ScramVerifier
+
+
+class ScramDeleted(Struct, frozen=True):
+    """A user lost the credential of one mechanism."""
+
+    user: str
+    mechanism: ScramMechanism
+
+
+class Credentials:
+    """The family of SCRAM credentials (KIP-554). It never sees a password."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            ScramUpserted,
+            "scram",
+            lambda event: event.user,
+            lambda event: {"user": event.user, **_verifier_members(event.verifier)},
+            lambda document: ScramUpserted(document["user"], _verifier(document)),
+        ),
+        EventCodec(
+            ScramDeleted,
+            "scram-deleted",
+            lambda event: event.user,
+            lambda event: {"user": event.user, "mechanism": event.mechanism.value},
+            lambda document: ScramDeleted(document["user"], ScramMechanism(document["mechanism"])),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (AlterScram, StoreScram)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self._scram: dict[str, dict[ScramMechanism, ScramVerifier]] = {}
+        self._scram_versions: dict[str, int] = {}
+
+    def verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
+        """The stored verifier of a user, if any."""
+        credentials = self._scram.get(user)
+        return None if credentials is None else credentials.get(mechanism)
+
+    def users(self) -> list[str]:
+        """Users with a credential, sorted."""
+        return sorted(self._scram)
+
+    def verifiers(self, user: str) -> list[ScramVerifier]:
+        """All credentials of a user, by mechanism; empty when there is no such user."""
+        credentials = self._scram.get(user, {})
+        return [
+            credentials[mechanism] for mechanism in sorted(credentials, key=lambda mechanism: mechanism.value)
+        ]
+
+    def version_of(self, user: str) -> int:
+        """The image's version when the user's credentials last changed, 0 for a user without any."""
+        return self._scram_versions.get(user, 0)
+
+    @property
+    def user_count(self) -> int:
+        return len(self._scram)
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, AlterScram):
+            return alter_scram(image, command, now_ms)
+        return store_scram(image, command), None
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case ScramUpserted(user, verifier):
+                self._scram.setdefault(user, {})[verifier.mechanism] = verifier
+                self._scram_versions[user] = version
+            case ScramDeleted(user, mechanism):
+                del self._scram[user][mechanism]
+                self._scram_versions[user] = version
+                if not self._scram[user]:
+                    del self._scram[user]
+                    del self._scram_versions[user]
+
+    def events(self) -> Iterator[Any]:
+        for user, credentials in self._scram.items():
+            for verifier in credentials.values():
+                yield ScramUpserted(user, verifier)
+
+
+def _verifier_members(verifier: ScramVerifier) -> dict[str, Any]:
+    return {
+        "mechanism": verifier.mechanism.value,
+        "iterations": verifier.iterations,
+        "salt": b64encode(verifier.salt).decode(),
+        "stored_key": b64encode(verifier.stored_key).decode(),
+        "server_key": b64encode(verifier.server_key).decode(),
+    }
+
+
+def _verifier(document: dict[str, Any]) -> ScramVerifier:
+    return ScramVerifier(
+        mechanism=ScramMechanism(document["mechanism"]),
+        salt=b64decode(document["salt"], validate=True),
+        iterations=int(document["iterations"]),
+        stored_key=b64decode(document["stored_key"], validate=True),
+        server_key=b64decode(document["server_key"], validate=True),
+    )
+
+
+def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[Any, ...], Result]:
+    """See `AlterScram`. The tokens of a user that goes end with it, in the same step: whoever gets the name
+    later must not find them, whenever the broker crashed."""
+    changes: list[ScramDeletion | ScramUpsertion] = [*command.deletions, *command.upsertions]
+    mentions = Counter((change.user, change.mechanism) for change in changes)
+    results: Result = {}
+    events: dict[str, list[Any]] = {}
+    added = 0
+    for change in changes:
+        user = change.user
+        if results.setdefault(user, None) is not None:
+            continue
+        try:
+            if mentions[user, change.mechanism] > 1:
+                raise RivvenError(
+                    "a credential is changed twice in one request", ErrorCode.DUPLICATE_RESOURCE
+                )
+            if isinstance(change, ScramDeletion):
+                event = _deletion(image, change)
+            else:
+                event = _upsertion(change)
+                new = not image.of(Credentials).verifiers(user) and user not in events
+                added += new
+                check_room(image, added if new else 0)
+            events.setdefault(user, []).append(event)
+        except RivvenError as error:
+            results[user] = error
+    kept: list[Any] = []
+    for user, of_user in events.items():
+        if results[user] is None:
+            kept.extend(of_user)
+            if _is_last(image, user, of_user):
+                settings = image.of(UserSettingsFamily)
+                kept.extend([UserForgotten(user)] if settings.has_settings(user) else [])
+                kept.extend(image.of(Tokens).revoked_with(Principal("User", user), now_ms))
+    return tuple(kept), results
+
+
+def _is_last(image: Image, user: str, changes: list[Any]) -> bool:
+    """Whether a user loses its last credential; it takes its settings along: the name may be used again."""
+    left = {verifier.mechanism for verifier in image.of(Credentials).verifiers(user)}
+    for change in changes:
+        if isinstance(change, ScramUpserted):
+            left.add(change.verifier.mechanism)
+        elif isinstance(change, ScramDeleted):
+            left.discard(change.mechanism)
+    return not left
+
+
+def store_scram(image: Image, command: StoreScram) -> tuple[Any, ...]:
+    """See `StoreScram`."""
+    user = command.user
+    _check_user(user)
+    known = bool(image.of(Credentials).verifiers(user))
+    if known and command.new:
+        raise RivvenError("there is a user of this name", ErrorCode.DUPLICATE_RESOURCE)
+    check_room(image, 0 if known else 1)
+    events: list[Any] = [ScramUpserted(user, verifier) for verifier in command.verifiers]
+    if command.new and (command.groups or command.super_user):
+        settings = settings_in(command.groups, super_user=command.super_user)
+        events.append(UserSettingsChanged(user, settings))
+    return tuple(events)
+
+
+def _deletion(image: Image, change: ScramDeletion) -> Any:
+    mechanism = _mechanism(change.mechanism)
+    _check_user(change.user)
+    if image.of(Credentials).verifier(change.user, mechanism) is None:
+        raise RivvenError("there is no such credential", ErrorCode.RESOURCE_NOT_FOUND)
+    return ScramDeleted(change.user, mechanism)
+
+
+def _upsertion(change: ScramUpsertion) -> Any:
+    mechanism = _mechanism(change.mechanism)
+    _check_user(change.user)
+    # Kafka stores at most 16,384; clients accept up to a million, and passwords people choose need them.
+    if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
+        raise _unacceptable(f"iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
+    if not 0 < len(change.salt) <= SALT_BYTES_MAX:
+        raise _unacceptable(f"the salt must have 1 to {SALT_BYTES_MAX} bytes")
+    if len(change.salted_password) != mechanism.key_bytes:
+        raise _unacceptable(f"the salted password of {mechanism.value} has {mechanism.key_bytes} bytes")
+    verifier = verifier_from_salted_password(
+        mechanism, change.salted_password, change.salt, change.iterations
+    )
+    return ScramUpserted(change.user, verifier)
+
+
+def _mechanism(code: int) -> ScramMechanism:
+    mechanism = ScramMechanism.from_code(code)
+    if mechanism is None:
+        raise RivvenError("unknown SCRAM mechanism", ErrorCode.UNSUPPORTED_SASL_MECHANISM)
+    return mechanism
+
+
+def _check_user(user: str) -> None:
+    if not 0 < len(user) <= USER_CHARACTERS_MAX:
+        raise _unacceptable(f"the user name must have 1 to {USER_CHARACTERS_MAX} characters")
+
+
+def check_room(image: Image, added: int) -> None:
+    """Raises RivvenError when there cannot be so many more users."""
+    if image.of(Credentials).user_count + added > USERS_MAX:
+        raise RivvenError(f"there can be at most {USERS_MAX} users", ErrorCode.POLICY_VIOLATION)
+
+
+def _unacceptable(message: str) -> RivvenError:
+    return RivvenError(message, ErrorCode.UNACCEPTABLE_CREDENTIAL)
+
+
+class DynamicUser(Struct, frozen=True):
+    """A user of the metadata as a whole. `version` rises with every change of its credentials."""
+
+    name: str
+    enabled: bool
+    groups: tuple[str, ...]
+    version: int
+    verifiers: tuple[ScramVerifier, ...]
+
+
+class DynamicUsers:
+    """The users of the committed image, put together from their parts; satisfies what authn asks for."""
+
+    def __init__(self, image: Callable[[], Image]) -> None:
+        self._image = image
+
+    @property
+    def version(self) -> int:
+        """Rises whenever a credential or a setting of any user changes."""
+        image = self._image()
+        return max(image.of(Credentials).version, image.of(UserSettingsFamily).version)
+
+    def find(self, name: str) -> DynamicUser | None:
+        """The user, None when it has no credential and so does not exist."""
+        image = self._image()
+        verifiers = image.of(Credentials).verifiers(name)
+        if not verifiers:
+            return None
+        settings = image.of(UserSettingsFamily).settings(name)
+        version = image.of(Credentials).version_of(name)
+        return DynamicUser(name, settings.enabled, settings.groups, version, tuple(verifiers))
+
+    def names(self) -> Sequence[str]:
+        """Every user, sorted."""
+        return self._image().of(Credentials).users()
+
+    def groups(self) -> frozenset[str]:
+        """Every group some user is in."""
+        return self._image().of(UserSettingsFamily).groups()

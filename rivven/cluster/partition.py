@@ -1,0 +1,224 @@
+"""One partition as the API layer sees it: the log, its high watermark, who waits for it, and append order.
+
+The high watermark follows a rule that is handed in, and the partition hands it on to the log. It never moves
+back while the log is online.
+`min.insync.replicas` asks for no more replicas than are assigned (not: than are alive), so the only one is
+enough.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from uuid import UUID
+
+from rivven.cluster.waiting import Committed, CommitWaiters, FetchWaiter
+from rivven.errors import PartitionDeleted, RivvenError, StorageFailed
+from rivven.log.partition_log import PartitionLog
+from rivven.log.reading import ReadResult
+from rivven.log.store import LogStore
+from rivven.log.writer import Appended
+from rivven.records.batch import BatchHeader, parse_header
+
+
+class AppendSlot:
+    """A place in a partition's append order, held while a batch is opened or recompressed off the loop."""
+
+    __slots__ = ("_queue", "action")
+
+    def __init__(self, queue: deque[AppendSlot]) -> None:
+        self._queue = queue
+        self.action: Callable[[], None] | None = None
+        queue.append(self)
+
+    def run(self, action: Callable[[], None]) -> None:
+        """Run `action`, which appends or reports an error, as soon as all earlier slots have run."""
+        self.action = action
+        queue = self._queue
+        while queue and (ready := queue[0].action) is not None:
+            queue.popleft()
+            ready()
+
+
+class Partition:
+    """Belongs to the event loop. `topic_name`/`topic_id` never change for one object."""
+
+    __slots__ = (
+        "_commit_waiters",
+        "_fetch_waiters",
+        "_replicated_end",
+        "_slots",
+        "deleted",
+        "high_watermark",
+        "index",
+        "log",
+        "offline_listener",
+        "topic_id",
+        "topic_name",
+    )
+
+    def __init__(
+        self,
+        topic_name: str,
+        topic_id: UUID,
+        index: int,
+        log: PartitionLog,
+        replicated_end: Callable[[LogStore], int],
+    ) -> None:
+        """`replicated_end` says up to which offset all replicas that count have the log."""
+        self.topic_name = topic_name
+        self.topic_id = topic_id
+        self.index = index
+        self.log = log
+        self._replicated_end = replicated_end
+        self.high_watermark = replicated_end(log)
+        log.high_watermark = lambda: self.high_watermark
+        self.deleted = False
+        self.offline_listener: Callable[[], None] | None = None
+        """Called once when the log goes offline: what was said of this partition is stale."""
+        self._commit_waiters: CommitWaiters | None = None
+        self._fetch_waiters: set[FetchWaiter] | None = None
+        self._slots: deque[AppendSlot] | None = None
+        log.progress_listener = self._progressed
+        log.failure_listener = self._taken_back
+
+    def __repr__(self) -> str:
+        return f"Partition({self.topic_name}-{self.index})"
+
+    @property
+    def leader_epoch(self) -> int:
+        return self.log.leader_epoch
+
+    @property
+    def log_start_offset(self) -> int:
+        return self.log.log_start_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        return self.log.log_end_offset
+
+    @property
+    def online(self) -> bool:
+        return self.log.online and not self.deleted
+
+    def check_online(self) -> None:
+        """Raises UNKNOWN_TOPIC_OR_PARTITION after deletion, KAFKA_STORAGE_ERROR while offline.
+
+        A log is opened at its first use: that it cannot be is told here, about this partition alone.
+        """
+        if self.deleted:
+            raise PartitionDeleted()
+        self.log.usable()
+
+    # -- appending -------------------------------------------------------------------------------------------
+
+    def append(
+        self, batch: memoryview, header: BatchHeader, now_ms: int, *, internal: bool = False
+    ) -> Appended:
+        """Append one validated batch now; see `LogWriter.append` for what it raises."""
+        return self.log.writer.append(batch, header, now_ms, internal=internal)
+
+    @property
+    def has_slots(self) -> bool:
+        """Whether somebody holds a place in the append order."""
+        return bool(self._slots)
+
+    def in_order(self, action: Callable[[], None]) -> None:
+        """Run an append now, or after those whose batches are still being opened."""
+        if self._slots:
+            AppendSlot(self._slots).run(action)
+        else:
+            action()
+
+    def reserve_slot(self) -> AppendSlot:
+        """Hold a place in the append order for a batch that needs off-loop work first."""
+        if self._slots is None:
+            self._slots = deque()
+        return AppendSlot(self._slots)
+
+    # -- waiting ---------------------------------------------------------------------------------------------
+
+    def when_committed(self, last_offset: int, callback: Committed) -> None:
+        """Call back when `last_offset` is below the high watermark, at once if it already is."""
+        if last_offset < self.high_watermark:
+            callback(None)
+            return
+        if not self.online:
+            callback(StorageFailed("the log of this partition is offline"))
+            return
+        if self._commit_waiters is None:
+            self._commit_waiters = CommitWaiters()
+        self._commit_waiters.add(last_offset, callback)
+
+    def add_fetch_waiter(self, waiter: FetchWaiter) -> None:
+        """Wake this fetch at every move of the high watermark until removed."""
+        if self._fetch_waiters is None:
+            self._fetch_waiters = set()
+        self._fetch_waiters.add(waiter)
+
+    def remove_fetch_waiter(self, waiter: FetchWaiter) -> None:
+        """Stop waking; unknown waiters are ignored."""
+        if self._fetch_waiters is not None:
+            self._fetch_waiters.discard(waiter)
+            if not self._fetch_waiters:
+                self._fetch_waiters = None
+
+    def retire(self) -> None:
+        """The topic was deleted: answer everyone and refuse what comes later."""
+        self.deleted = True
+        self.log.progress_listener = None
+        self.log.failure_listener = None
+        if self._commit_waiters is not None:
+            self._commit_waiters.fail(PartitionDeleted())
+        self._wake_fetches()
+
+    def _progressed(self, log: LogStore) -> None:
+        end = self._replicated_end(log)
+        moved = end > self.high_watermark
+        if moved:
+            self.high_watermark = end
+            if self._commit_waiters:
+                self._commit_waiters.committed(end)
+        if not log.online and self._commit_waiters:
+            self._commit_waiters.fail(StorageFailed("the log of this partition is offline"))
+        if not log.online and self.offline_listener is not None:
+            self.offline_listener()
+        if moved or not log.online:
+            self._wake_fetches()
+
+    def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
+        """Appends that had returned could not be written: their offsets will be given to others."""
+        if self._commit_waiters:
+            self._commit_waiters.fail(error, from_offset)
+
+    def _wake_fetches(self) -> None:
+        if self._fetch_waiters:
+            for waiter in tuple(self._fetch_waiters):
+                waiter.wake(self)
+
+    # -- the coordinator's view (PartitionStore) -------------------------------------------------------------
+
+    def append_internal(self, batch: bytearray, now_ms: int) -> int:
+        """Append a batch the broker itself built (group state); returns its last offset."""
+        view = memoryview(batch)
+        return self.append(view, parse_header(view), now_ms, internal=True).last_offset
+
+    async def wait_committed(self, last_offset: int) -> None:
+        """Wait until `last_offset` is below the high watermark; raises RivvenError if it never will be."""
+        future = asyncio.get_running_loop().create_future()
+
+        def done(error: RivvenError | None) -> None:
+            if future.done():
+                return
+            if error is None:
+                future.set_result(None)
+            else:
+                future.set_exception(error)
+
+        self.when_committed(last_offset, done)
+        await future
+
+    async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
+        """Committed batches from `offset`, cold reads allowed."""
+        return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)

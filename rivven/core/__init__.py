@@ -1,0 +1,1 @@
+"""Small tools that every layer uses: tasks, time slices, watched files, extensions and start failures."""

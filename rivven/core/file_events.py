@@ -1,0 +1,214 @@
+"""One thread that receives the system's events for all watched directories and wakes their listeners.
+
+It does not say what changed. It watches only directories that a listener has just found on a local file
+system, because watchfiles holds the interpreter's lock while it adds one, and a network mount may hang.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import logging
+import os
+import threading
+from types import SimpleNamespace
+
+from rivven.core.file_places import Directory
+
+START_S = 2.0
+"""Files are polled for this long at first, so that the start of the broker need not import watchfiles."""
+
+RETRY_S = 60.0
+"""The pause after events have failed, for example because `fs.inotify.max_user_instances` is used up."""
+
+PAUSE_S = 0.25
+"""The pause before another set of directories is watched. Files are polled meanwhile."""
+
+STEP_MS = 50
+"""How often the thread collects events, and how long it must be quiet before they are reported."""
+
+DEBOUNCE_MS = 100
+"""Events that keep coming are reported after this time."""
+
+END_S = 1.0
+"""How long the process waits for the thread, which must have left native code before Python exits."""
+
+_log = logging.getLogger("rivven.files")
+
+
+class FileEvents:
+    """Events of directories for any number of listeners, by one thread and one instance of inotify.
+
+    The thread lives while anybody listens. Where events cannot be had, whoever listens is not `told`.
+    """
+
+    def __init__(self, start_s: float = START_S, retry_s: float = RETRY_S, pause_s: float = PAUSE_S) -> None:
+        self._start_s = start_s
+        self._retry_s = retry_s
+        self._pause_s = pause_s
+        self._lock = threading.Lock()
+        self._listeners: set[Listener] = set()
+        self._told: frozenset[Directory] = frozenset()
+        self._changed = threading.Event()
+        """Set when the wanted directories have changed, or when the thread must end."""
+        self._ending = threading.Event()
+        self._thread: threading.Thread | None = None
+        self._at_exit = False
+        self._failing = False
+
+    def listener(self) -> Listener:
+        """A listener for the running loop, without directories yet. Use it as a context manager."""
+        return Listener(self)
+
+    def told(self, directories: frozenset[Directory]) -> bool:
+        """Whether all of these directories are being watched now."""
+        return bool(directories) and directories <= self._told
+
+    def listen(self, listener: Listener) -> None:
+        """Tell the thread that the directories of this listener have changed."""
+        with self._lock:
+            if listener.directories:
+                self._listeners.add(listener)
+            else:
+                self._listeners.discard(listener)
+            if self._thread is None and self._listeners and not self._ending.is_set():
+                self._start()
+            self._changed.set()
+
+    def wake_all(self) -> None:
+        """Make every listener check its files now."""
+        self._tell(None)
+
+    def _start(self) -> None:
+        # A daemon, since a process that fails to stop its watchers must end too.
+        thread = threading.Thread(target=self._serve, name="file-events", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:  # the system refuses another thread
+            self._failed(error)
+            return
+        self._thread = thread
+        if not self._at_exit:
+            self._at_exit = True
+            atexit.register(self._end)
+
+    def _end(self) -> None:
+        thread = self._thread
+        self._ending.set()
+        self._changed.set()
+        if thread is not None:
+            thread.join(END_S)
+
+    def _serve(self) -> None:
+        self._ending.wait(self._start_s)
+        while (wanted := self._wanted()) is not None:
+            try:
+                self._watch(wanted)
+            except FileNotFoundError:
+                pass  # a directory has just gone, and its listener is about to notice
+            except BaseException as error:  # noqa: BLE001 - a panic in native code is not an Exception
+                self._failed(error)
+                self._changed.wait(self._retry_s)
+            self._ending.wait(self._pause_s)
+
+    def _wanted(self) -> frozenset[Directory] | None:
+        """The directories of all listeners, or None if the thread must end."""
+        with self._lock:
+            self._changed.clear()
+            if self._listeners and not self._ending.is_set():
+                return frozenset().union(*(listener.directories for listener in self._listeners))
+            self._thread = None
+            return None
+
+    def _watch(self, wanted: frozenset[Directory]) -> None:
+        """Report events until other directories are wanted, or a watched one is moved or removed."""
+        import watchfiles
+
+        def should_stop() -> bool:
+            if not self._told:  # watchfiles asks for the first time once it watches every directory
+                self._told = wanted
+                if self._failing:
+                    self._failing = False
+                    _log.info("the system tells of changed files again")
+                self.wake_all()  # files may have changed before it began
+            return self._changed.is_set()
+
+        logging.getLogger("watchfiles").setLevel(logging.WARNING)  # it would log every change
+        directories = {directory.path for directory in wanted}
+        try:
+            for changes in watchfiles.watch(
+                *directories,
+                watch_filter=None,
+                debounce=DEBOUNCE_MS,
+                step=STEP_MS,
+                stop_event=SimpleNamespace(is_set=should_stop),
+                rust_timeout=0,  # a timeout would discard the events collected so far
+                debug=False,
+                force_polling=False,
+                recursive=False,
+                ignore_permission_denied=False,
+            ):
+                paths = {path for _, path in changes}
+                if paths & directories:
+                    return
+                self._tell({os.path.dirname(path) for path in paths})
+        finally:
+            self._told = frozenset()
+            self.wake_all()
+
+    def _tell(self, places: set[str] | None) -> None:
+        """Wake who listens to one of these directories; None wakes all."""
+        with self._lock:
+            listeners = list(self._listeners)
+        for listener in listeners:
+            if places is None or any(directory.path in places for directory in listener.directories):
+                listener.wake()
+
+    def _failed(self, error: BaseException) -> None:
+        if not self._failing:
+            self._failing = True
+            _log.warning("the system does not tell of changed files: %s; they are polled instead", error)
+
+
+class Listener:
+    """What one watcher hears; belongs to the loop that made it."""
+
+    def __init__(self, events: FileEvents) -> None:
+        self._events = events
+        self._loop = asyncio.get_running_loop()
+        self._heard = asyncio.Event()
+        self.directories: frozenset[Directory] = frozenset()
+
+    def __enter__(self) -> Listener:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.listen(frozenset())
+
+    def listen(self, directories: frozenset[Directory]) -> None:
+        """From now on hear of these, and of no others."""
+        if directories != self.directories:
+            self.directories = directories
+            self._events.listen(self)
+
+    @property
+    def told(self) -> bool:
+        """Whether silence means that nothing has changed."""
+        return self._events.told(self.directories)
+
+    async def heard(self, timeout_s: float) -> None:
+        """Wait until something may have changed since the last call, or for so long."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._heard.wait()
+        self._heard.clear()
+
+    def wake(self) -> None:
+        """Something may have changed; from any thread."""
+        with contextlib.suppress(RuntimeError):  # its loop is closed
+            self._loop.call_soon_threadsafe(self._heard.set)
+
+
+EVENTS = FileEvents()
+"""Shared by the whole process, because Linux gives a user only 128 inotify instances."""

@@ -1,0 +1,47 @@
+"""A file that people edit while the broker runs, of which the last good content counts.
+
+What is made of the content is its owner's business; this reads it, refuses what is not finished, and shows in
+a metric whether what is on the disk is in force.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from rivven.core.unfinished import check_finished
+from rivven.telemetry import Metrics
+
+
+class FollowedFile:
+    """`key` is the setting that names the file, `none` what one writes there to mean nothing."""
+
+    def __init__(self, key: str, path: Path, bytes_max: int, none: str, metrics: Metrics) -> None:
+        self.path = path
+        self._key = key
+        self._bytes_max = bytes_max
+        self._none = none
+        self._metrics = metrics
+        self._good = b""
+
+    def read(self) -> bytes:
+        """What is there now. Raises OSError, or ValueError with a reason that follows the file's name."""
+        with self.path.open("rb") as file:
+            content = file.read(self._bytes_max + 1)
+        if len(content) > self._bytes_max:
+            raise ValueError(f"larger than {self._bytes_max} bytes")
+        check_finished(content, self._good, self._none)
+        return content
+
+    def taken(self, content: bytes) -> None:
+        """This content is in force."""
+        self._good = content
+        self._metrics.followed_file(self._key, refused=False)
+
+    def refused(self) -> None:
+        """What is there is not in force, the last good content is."""
+        self._metrics.followed_file(self._key, refused=True)
+
+
+def why(error: OSError | ValueError) -> str:
+    """The reason in an error of `read`."""
+    return error.strerror or str(error) if isinstance(error, OSError) else str(error)

@@ -1,0 +1,78 @@
+"""What can happen to groups and offsets: the durable events and the volatile ones.
+
+Declarations only. Each durable event is the latest value of one key of `__consumer_offsets`, so the newest
+event per key is all that compaction must keep. Volatile events never reach a journal.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from rivven.groups.group import Group, GroupStored
+
+
+class CommittedOffset(NamedTuple):
+    """Where a group stands in one partition. `expire_ms` is set only by old clients that chose it."""
+
+    offset: int
+    leader_epoch: int
+    metadata: str
+    commit_ms: int
+    expire_ms: int = -1
+
+
+class GroupRemoved(Struct, frozen=True):
+    """Durable: the group's own record is gone (its offsets have events of their own)."""
+
+    group_id: str
+
+
+class OffsetStored(Struct, frozen=True):
+    """Durable: a group committed an offset."""
+
+    group_id: str
+    topic: str
+    partition: int
+    committed: CommittedOffset
+
+
+class OffsetRemoved(Struct, frozen=True):
+    """Durable: a committed offset expired, was deleted, or lost its topic."""
+
+    group_id: str
+    topic: str
+    partition: int
+
+
+DurableEvent = GroupStored | GroupRemoved | OffsetStored | OffsetRemoved
+
+
+class GroupMoved(Struct, frozen=True):
+    """Volatile: the group as it now stands, waiting tickets and deadlines included."""
+
+    group: Group
+
+
+class GroupRested(Struct, frozen=True):
+    """Volatile: nothing is known about the group beyond what is durable."""
+
+    group_id: str
+
+
+class SessionRenewed(Struct, frozen=True):
+    """Volatile: a member was heard of. Without effect on one that waits for an answer."""
+
+    group_id: str
+    member_id: str
+    deadline: int
+
+
+class DeadlineSeen(Struct, frozen=True):
+    """Volatile: the group was looked at and has nothing due before its next deadline."""
+
+    group_id: str
+
+
+VolatileEvent = GroupMoved | GroupRested | SessionRenewed | DeadlineSeen

@@ -1,0 +1,37 @@
+"""Routes bearer tokens from SASL OAUTHBEARER and from the HTTP header `Authorization: Bearer`.
+
+An API token (`rvn_...`) goes to the token store and never to the JWT parser. Any other text is treated as a
+JWT of an identity provider.
+"""
+
+from __future__ import annotations
+
+from rivven.identity.authenticator import Deferred, Rejected, Step
+from rivven.identity.jwt_verifier import Finish, JwtVerifier, Verdict
+from rivven.identity.tokens import TokenAuthentication
+
+OWN_PREFIX = "rvn_"
+"""How API tokens begin."""
+
+
+class BearerAuthentication:
+    """One judgement about a bearer token, by the store of API tokens and the verifier of JWTs there are."""
+
+    def __init__(self, tokens: TokenAuthentication | None = None, jwts: JwtVerifier | None = None) -> None:
+        self.tokens = tokens
+        self.jwts = jwts
+
+    def verify(self, text: str, host: str, now_ms: int, finish: Finish | None = None) -> Step | Deferred:
+        """Authenticated or Rejected (through `finish`, if given), Deferred when a key has to be fetched."""
+        end = finish or _as_it_is
+        if text.startswith(OWN_PREFIX):
+            if self.tokens is None:
+                return end(Rejected("an API token, which are not used here"))
+            return end(self.tokens.verify(text, host=host, now_ms=now_ms))
+        if self.jwts is None:
+            return end(Rejected("a bearer token that is no API token, and no issuer is configured"))
+        return self.jwts.verify(text, host, now_ms, end)
+
+
+def _as_it_is(verdict: Verdict) -> Step:
+    return verdict

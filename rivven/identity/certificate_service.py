@@ -1,0 +1,154 @@
+"""Client certificates of one broker: the mapping, the deny-list and its file, and who hears of a change.
+
+Built only when some listener asks for certificates.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.revocations import Revocations
+from rivven.cluster.metadata.service import MetadataService
+from rivven.config.models import Config
+from rivven.config.strict_yaml import decoded
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.followed_file import FollowedFile, why
+from rivven.core.tasks import Tasks
+from rivven.core.watched_files import WatchedFiles
+from rivven.identity.authenticator import Credential
+from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.denied_certificates import DeniedCertificates, DeniedEntryError, parse_denied
+from rivven.identity.external_names import ExternalNames, LocalNames
+from rivven.identity.principal_rules import NameMapping, RuleError, name_mapping
+from rivven.identity.sessions import Sessions
+from rivven.telemetry import Metrics
+
+FILE_BYTES_MAX = 32 << 20
+"""A list of the most entries with issuers; anything above is the wrong file."""
+
+DENIED_FILE = "auth.mtls.denied_file"
+
+_log = logging.getLogger("rivven.auth")
+
+
+class NamedByCertificate:
+    """The local names where no Kafka listener takes passwords or tokens: super users are then named as
+    certificates name them, or there could be none. Implements `LocalNames`."""
+
+    def __init__(self, local: LocalNames) -> None:
+        self._local = local
+
+    def is_user(self, name: str) -> bool:
+        return self._local.is_user(name)
+
+    def is_super_user(self, name: str) -> bool:
+        return False
+
+    def is_group(self, name: str) -> bool:
+        return self._local.is_group(name)
+
+
+class ClientCertificates:
+    """Belongs to the event loop. Raises StartFailed for a mapping or a list that cannot be used."""
+
+    def __init__(
+        self,
+        config: Config,
+        metadata: MetadataService,
+        sessions: Sessions,
+        names: ExternalNames,
+        clock: Clock,
+        metrics: Metrics,
+    ) -> None:
+        self._metadata = metadata
+        self._sessions = sessions
+        by = names_by(config)
+        self._fixed, self._file = fixed_denials(config), denied_file(config, metrics)
+        self._denied = self._fixed
+        if self._file is not None:
+            self._watched = WatchedFiles(DENIED_FILE, self._files, self._reload)
+            self._watched.mark()
+            self._denied = self._fixed | first_denials(self._file)
+        if not _others_log_in(config):
+            names = ExternalNames(NamedByCertificate(names.local))
+        self.authentication = CertificateAuthentication(
+            by, config.auth.mtls_mapping.prefix, names, self.revoked
+        )
+        self._clock = clock
+        self._metrics = metrics
+        sessions.validators.append(self.authentication.still_valid)
+
+    def watch(self, tasks: Tasks) -> None:
+        """Follow the file of denied certificates."""
+        if self._file is not None:
+            tasks.spawn(self._watched.run(), "watch the denied certificates")
+
+    def _files(self) -> list[Path]:
+        return [] if self._file is None else [self._file.path]
+
+    def revoked(self, credential: Credential) -> str | None:
+        """Why a certificate, and what was made with it, no longer counts; None while it does."""
+        return self._denied.reason(credential) or self._metadata.image.of(Revocations).reason(credential)
+
+    def _reload(self) -> None:
+        """Take over the changed file; what was refused stays refused while it cannot be read."""
+        assert self._file is not None
+        try:
+            self._denied = self._fixed | _read(self._file)
+        except (OSError, ValueError) as error:
+            self._file.refused()
+            _log.error("%s: %s; the list before it stays in force", self._file.path, why(error))
+            return
+        self._sessions.recheck_soon(f"{self._file.path} changed")
+
+
+def _others_log_in(config: Config) -> bool:
+    return any(listener.uses_sasl for listener in config.listeners)
+
+
+def names_by(config: Config) -> NameMapping:
+    """How names in certificates become names of users. Raises StartFailed."""
+    mapping = config.auth.mtls_mapping
+    try:
+        return name_mapping(mapping.type, mapping.rules)
+    except RuleError as error:
+        raise StartFailed(
+            f"auth.mtls_mapping.rules: {error}",
+            "try it with: rivven tls principal-test CERT --config FILE",
+            ExitCode.CONFIG,
+        ) from None
+
+
+def fixed_denials(config: Config) -> DeniedCertificates:
+    """The certificates that the configuration itself refuses. Raises StartFailed."""
+    try:
+        return parse_denied(config.auth.mtls.denied)
+    except DeniedEntryError as error:
+        raise StartFailed(
+            f"auth.mtls.denied: {error}", "see docs/authentication.md", ExitCode.CONFIG
+        ) from None
+
+
+def denied_file(config: Config, metrics: Metrics) -> FollowedFile | None:
+    """The file with more of them, if there is one."""
+    path = config.auth.mtls.denied_file
+    return None if path is None else FollowedFile(DENIED_FILE, path, FILE_BYTES_MAX, "`# nobody`", metrics)
+
+
+def first_denials(file: FollowedFile) -> DeniedCertificates:
+    """What the file refuses at the start. Raises StartFailed."""
+    try:
+        return _read(file)
+    except (OSError, ValueError) as error:
+        raise StartFailed(
+            f"{DENIED_FILE}: {file.path}: {why(error)}", "see docs/authentication.md", ExitCode.CONFIG
+        ) from None
+
+
+def _read(file: FollowedFile) -> DeniedCertificates:
+    content = file.read()
+    denied = parse_denied(decoded(content).splitlines())
+    file.taken(content)
+    return denied

@@ -1,0 +1,251 @@
+"""Building trust in identity providers: issuers of the configuration and of a file that is followed, their
+keys, and the end of sessions whose issuer is gone. A driver; it judges no token.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import logging
+import stat
+from collections.abc import Callable
+from pathlib import Path
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.revocations import Revocations
+from rivven.cluster.metadata.service import MetadataService
+from rivven.config.issuers_file import parse_issuers
+from rivven.config.load import CONFIG_BYTES_MAX
+from rivven.config.models import Config
+from rivven.config.oidc import OidcIssuerConfig, issuers_problem
+from rivven.config.problems import ConfigError
+from rivven.core.extensions import how_to_install
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.followed_file import FollowedFile, why
+from rivven.core.tasks import Tasks
+from rivven.core.watched_files import WatchedFiles
+from rivven.identity.authenticator import Credential
+from rivven.identity.external_names import ExternalNames
+from rivven.identity.issuers import Issuers, TrustedIssuer
+from rivven.identity.jwks import Jwks
+from rivven.identity.jwt_verifier import JwtVerifier
+from rivven.identity.oidc_fetch import KeySource, fetch_keys
+from rivven.identity.service import Authentication
+from rivven.identity.sessions import Sessions
+from rivven.rights.authorizer import Subject
+from rivven.rights.roles import RoleBinding, RoleDirectory
+from rivven.telemetry import Metrics
+
+EXTRA_MODULES = ("jwt", "httpx")
+"""What the extra `oidc` brings, as it is imported."""
+
+ISSUERS_FILE = "auth.oidc.issuers_file"
+
+_log = logging.getLogger("rivven.oidc")
+
+
+class Oidc:
+    """The identity providers of one broker. Belongs to the event loop.
+
+    `revoked` says why a single token is revoked; `roles` hears which groups have which roles.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        names: ExternalNames,
+        revoked: Callable[[Credential], str | None],
+        clock: Clock,
+        tasks: Tasks,
+        metrics: Metrics,
+        roles: RoleDirectory,
+    ) -> None:
+        self.issuers = Issuers()
+        self.issuers.on_change.append(self._bind_roles)
+        self._roles = roles
+        self._config = config
+        self._file = issuers_file(config, metrics)
+        self._names = names
+        self._revoked = revoked
+        self._tasks = tasks
+        self._jwks = Jwks(fetch_keys, clock, tasks, metrics)
+        self.verifier = JwtVerifier(self.issuers, self._jwks, names, revoked)
+
+    def start(self, sessions: Sessions) -> None:
+        """Trust what is configured and follow its file; from now on a change ends the sessions it must end.
+
+        Raises StartFailed.
+        """
+        watched = None
+        if self._file is not None:
+            path = self._file.path
+            watched = WatchedFiles(ISSUERS_FILE, lambda: [path], self._reload)
+            watched.mark()
+        self._trust(*first_issuers(self._config, self._file))
+        sessions.validators.append(self.session_problem)
+        self.issuers.on_change.append(lambda: self._changed(sessions))
+        if watched is not None:
+            self._tasks.spawn(watched.run(), "follow the file of issuers")
+
+    def session_problem(self, subject: Subject, credential: Credential) -> str | None:
+        """Why a session that a JWT began must end: its issuer is gone or set up differently, the token is
+        revoked, or its names have become ours meanwhile."""
+        if credential.kind != "jwt":
+            return None
+        problem = self.issuers.problem_of(credential) or self._revoked(credential)
+        return problem or self._names.problem(subject.principal.name, subject.groups)
+
+    def origin_problem(self, credential: Credential) -> str | None:
+        """Why an API token made with this JWT must not count: its issuer is gone, or the JWT is revoked."""
+        return self.issuers.distrusted(credential.issuer) or self._revoked(credential)
+
+    def _bind_roles(self) -> None:
+        """Let groups have their roles; a role that there is not (yet) gives nothing, which is said."""
+        self._roles.replace_issuer_bindings(
+            tuple(
+                RoleBinding(role, f"Group:{group}", "issuer", issuer)
+                for group, role, issuer in self.issuers.group_roles()
+            )
+        )
+        for group, role, issuer in self.issuers.group_roles():
+            if self._roles.find(role) is None:
+                _log.warning(
+                    "issuer %s: the group %s has the role %s, which does not exist", issuer, group, role
+                )
+
+    def _changed(self, sessions: Sessions) -> None:
+        sessions.recheck_soon("other issuers are trusted now")
+
+    def _reload(self) -> None:
+        try:
+            self._trust(*_configured(self._config, self._file))
+        except ConfigError as error:
+            if self._file is not None:
+                self._file.refused()
+            _log.error("%s: not taken over, the issuers stay as they were: %s", ISSUERS_FILE, error)
+        else:
+            _log.info("%s: taken over, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
+
+    def _trust(self, configured: list[OidcIssuerConfig], content: bytes) -> None:
+        """These issuers, and no others; `content` is the file that some of them are from."""
+        self._jwks.follow([key_source(issuer, self._config.insecure) for issuer in configured])
+        self.issuers.replace([trusted_issuer(issuer) for issuer in configured])
+        if self._file is not None:
+            self._file.taken(content)
+
+
+def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
+    """The file with more issuers, if there is one."""
+    path = config.auth.oidc.issuers_file
+    if path is None:
+        return None
+    return FollowedFile(ISSUERS_FILE, path, CONFIG_BYTES_MAX, "`issuers: []`", metrics)
+
+
+def first_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
+    """The issuers trusted at the start, and the file's content. Raises StartFailed."""
+    if config.auth.oidc.issuers or file is not None:
+        _require_extra()
+    try:
+        return _configured(config, file)
+    except ConfigError as error:
+        raise StartFailed(
+            f"auth.oidc: {error}",
+            "correct the issuers; `rivven config check` knows the keys",
+            ExitCode.CONFIG,
+        ) from None
+
+
+def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
+    """Those of the configuration and of the file, if they can be trusted together. Raises ConfigError."""
+    configured, content = list(config.auth.oidc.issuers), b""
+    if file is not None:
+        _check_writers(file.path)
+        try:
+            content = file.read()
+        except (OSError, ValueError) as error:
+            raise ConfigError.of(str(file.path), why(error)) from None
+        configured += parse_issuers(content, str(file.path))
+    problem = issuers_problem(configured, config.insecure, config.other_name_sources)
+    if problem is not None:
+        raise ConfigError.of("auth.oidc", problem)
+    return configured, content
+
+
+def _check_writers(path: Path) -> None:
+    """Whoever can write the file says who may log in. Raises ConfigError when everybody can."""
+    try:
+        mode = path.stat().st_mode
+    except OSError as error:
+        raise ConfigError.of(str(path), error.strerror or str(error)) from None
+    if mode & stat.S_IWOTH:
+        raise ConfigError.of(str(path), f"every user of this machine may change it: chmod o-w {path}")
+
+
+def _require_extra() -> None:
+    missing = [name for name in EXTRA_MODULES if importlib.util.find_spec(name) is None]
+    if missing:
+        raise StartFailed(
+            f"auth.oidc: needs the Python modules {', '.join(missing)}",
+            how_to_install("oidc"),
+            ExitCode.CONFIG,
+        )
+
+
+def trusted_issuer(settings: OidcIssuerConfig) -> TrustedIssuer:
+    """The settings as the verifier wants them."""
+    return TrustedIssuer(
+        issuer=settings.issuer,
+        audiences=frozenset(settings.audiences),
+        algorithms=frozenset(settings.algorithms),
+        token_types=frozenset(kind.lower() for kind in settings.token_types),
+        clock_skew_ms=settings.clock_skew_secs * 1000,
+        principal_claim=settings.principal_claim,
+        groups_claim=settings.groups_claim,
+        prefix=settings.prefix,
+        group_prefix=settings.own_group_prefix,
+        group_roles=tuple(settings.group_roles.items()),
+    )
+
+
+def key_source(settings: OidcIssuerConfig, insecure: bool) -> KeySource:
+    """Where the issuer's keys are."""
+    return KeySource(
+        issuer=settings.issuer,
+        url=settings.document_url,
+        discovery=settings.jwks_url is None,
+        ca_path=settings.ca_path,
+        insecure=insecure,
+        refresh_s=float(settings.jwks_refresh_secs),
+    )
+
+
+def start_oidc(
+    config: Config,
+    authentication: Authentication,
+    metadata: MetadataService,
+    sessions: Sessions,
+    *,
+    clock: Clock,
+    tasks: Tasks,
+    metrics: Metrics,
+    roles: RoleDirectory,
+) -> None:
+    """Trust the configured identity providers; bearer tokens of theirs are logins from now on.
+
+    Raises StartFailed.
+    """
+    oidc = Oidc(
+        config,
+        names=authentication.external_names,
+        revoked=lambda credential: metadata.image.of(Revocations).reason(credential),
+        clock=clock,
+        tasks=tasks,
+        metrics=metrics,
+        roles=roles,
+    )
+    oidc.start(sessions)
+    services = authentication.services
+    services.bearer.jwts = oidc.verifier
+    if services.tokens is not None:
+        services.tokens.origins["jwt"] = oidc.origin_problem

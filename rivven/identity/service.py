@@ -1,0 +1,94 @@
+"""Building authentication: users, decoys, mechanisms, and who hears when one of them changes."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.users import (
+    DynamicUsers,
+    ScramDeleted,
+    ScramUpserted,
+    UserForgotten,
+    UserSettingsChanged,
+)
+from rivven.config.models import Config
+from rivven.core.extensions import UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
+from rivven.identity.authenticator import AuthenticatorSource
+from rivven.identity.credentials import Decoys, Shape
+from rivven.identity.external_names import ExternalNames, OwnNames
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.sessions import Sessions
+from rivven.identity.sources import load_authenticators
+from rivven.identity.users import Users
+from rivven.identity.verification import PasswordVerifications
+from rivven.telemetry import Metrics
+
+if TYPE_CHECKING:
+    from rivven.identity.watched_users import UsersFile
+
+_OF_USERS = (ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
+
+
+class Authentication:
+    """What one broker authenticates with; built once the metadata is open. `decoy_key` is the secret that
+    answers about unknown users come from. Raises StartFailed."""
+
+    def __init__(
+        self, config: Config, metadata: MetadataService, clock: Clock, metrics: Metrics, decoy_key: bytes
+    ) -> None:
+        self.users = Users(DynamicUsers(lambda: metadata.image))
+        shapes = [Shape(shape.iterations, shape.salt_bytes) for shape in config.auth.scram.decoy_shapes]
+        decoys = self.decoys = Decoys(decoy_key, shapes)
+        self._passwords = PasswordVerifications(
+            self.users, lambda user: decoys.password(user, self.users.argon2), clock, os.urandom
+        )
+        metrics.watch_passwords(
+            lambda: self._passwords.waiting,
+            lambda: self._passwords.derivations,
+            lambda: self._passwords.refused_for_room,
+        )
+        self.services = AuthenticationServices(self.users, decoys, self._passwords)
+        super_users = frozenset(user.partition(":")[2] for user in config.authorization.super_users)
+        self.external_names = ExternalNames(OwnNames(self.users, super_users))
+        self._file: UsersFile | None = None
+        if config.auth.users_file is not None:
+            from rivven.identity.watched_users import (
+                UsersFile,  # with its YAML parser, which others do not need
+            )
+
+            self._file = UsersFile(config.auth.users_file, self.users, metrics)
+            self._file.load()
+        metadata.on_commit(self._committed)
+
+    def start(self, sessions: Sessions, tasks: Tasks) -> None:
+        """End sessions when their user loses what they rest on, and watch the users file."""
+        users = self.users
+        sessions.validators.append(
+            lambda subject, credential: users.no_longer_valid(credential, subject.groups)
+        )
+        if self._file is not None:
+            self._file.changed = lambda: sessions.recheck_soon("the users file changed")
+            tasks.spawn(self._file.follow(), "users file")
+
+    def close(self) -> None:
+        """Stop checking passwords."""
+        self._passwords.close()
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if any(isinstance(event, _OF_USERS) for event in events):
+            self.users.changed()
+
+
+def load_mechanisms(config: Config) -> AuthenticatorSource:
+    """The factories of every mechanism some listener offers. Raises StartFailed."""
+    try:
+        return load_authenticators({name for listener in config.listeners for name in listener.sasl})
+    except UnknownExtension as error:
+        raise StartFailed(
+            f"listeners.sasl: {error}", "name an installed mechanism", ExitCode.CONFIG
+        ) from None

@@ -1,0 +1,63 @@
+"""Everything mechanisms may ask for, in one object: what every `AuthenticatorFactory` gets.
+
+It holds and forwards; it decides nothing. Mechanisms of other packages need no more than the members of
+`authenticator.Credentials`; the built-in ones also use the attributes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Protocol, TypeVar
+
+from rivven.identity.authenticator import Authenticated, Rejected
+from rivven.identity.bearer import BearerAuthentication
+from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.credentials import Decoys, Shape
+from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.users import Users
+from rivven.protocol.scram import ScramMechanism, ScramVerifier
+
+Result = TypeVar("Result")
+
+
+class Passwords(Protocol):
+    """Checks passwords that arrive in the clear; `verification` has it."""
+
+    tokens: TokenAuthentication | None
+    """Who checks passwords that are API tokens; None where there are none."""
+
+    def verify(self, user: str, password: str, host: str) -> Awaitable[Authenticated | Rejected]:
+        """Whether this is the user's password, for a login from address `host`."""
+        ...
+
+    def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:
+        """Run a key derivation where it does not hold up the event loop."""
+        ...
+
+
+class AuthenticationServices:
+    """Implements `authenticator.Credentials`."""
+
+    def __init__(self, users: Users, decoys: Decoys, passwords: Passwords) -> None:
+        self.users = users
+        self.passwords = passwords
+        self.tokens: TokenAuthentication | None = None
+        """None where no tokens are kept: then none is accepted."""
+        self.bearer = BearerAuthentication()
+        self.certificates: CertificateAuthentication | None = None
+        """None where no listener asks for client certificates."""
+        self._decoys = decoys
+
+    def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
+        """See `Credentials.scram_verifier`."""
+        return self.users.scram_verifier(user, mechanism)
+
+    def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
+        """See `Credentials.decoy_verifier`."""
+        like = self.users.scram_shape(user)
+        shape = Shape(*(like or (0, 0)))  # made for everybody, as the time must tell nothing
+        return self._decoys.verifier(user, mechanism, shape if like is not None else None)
+
+    def identity(self, user: str) -> Authenticated | None:
+        """See `Credentials.identity`."""
+        return self.users.identity(user)

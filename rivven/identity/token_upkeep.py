@@ -1,0 +1,176 @@
+"""API tokens of one broker: what authenticates them, what manages them, and what happens to them in time.
+
+Driver. Three things happen without anybody asking: a session ends when its token, or the overlap after a
+rotation, does; last uses are stored now and then and at the end; and when a user is deleted its tokens are
+revoked, so that a later user of the same name does not inherit them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from rivven.clock import Clock, counted_from_now
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.token_records import Token, TokenStored
+from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, RevokeTokensOf, Tokens
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.identity.authenticator import Credential
+from rivven.identity.service import Authentication
+from rivven.identity.sessions import Sessions
+from rivven.identity.token_service import TokenService
+from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_uses import STORED_EVERY_MS, LastUse, TokenUses
+from rivven.identity.tokens import TokenAuthentication
+from rivven.identity.users import Users
+from rivven.rights.authorizer import Subject
+from rivven.types import Principal
+
+LOOK_S = 60.0
+"""Longest pause between two looks at last uses, which become due."""
+
+
+class ApiTokens:
+    """Belongs to the event loop. `start` before sessions may come, `close` before the metadata."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        users: Users,
+        sessions: Sessions,
+        keys: TokenHashKeys,
+        clock: Clock,
+        tasks: Tasks,
+    ) -> None:
+        self._metadata = metadata
+        self._users = users
+        self._sessions = sessions
+        self._clock = clock
+        self._tasks = tasks
+        self._uses = TokenUses()
+        self._ends: list[float] = []
+        """When sessions must be looked at again, by the monotonic clock."""
+        self._changed_at: dict[str, Callable[[], int]] = {}
+        """For each token that was changed since the start, the clock as it was then: what was changed then
+        ends after as long a time as it was given, however the clock is set meanwhile."""
+        self._changed = asyncio.Event()
+        self._owners: dict[str, bool] = {}
+        """Local owners of tokens, and whether each was a user when we last looked."""
+        self.authentication = TokenAuthentication(lambda: self._tokens, users, keys, self._uses.used)
+        self.service = TokenService(
+            metadata, keys, self._uses, clock, os.urandom, lambda name: users.find(name) is not None
+        )
+
+    @property
+    def _tokens(self) -> Tokens:
+        return self._metadata.image.of(Tokens)
+
+    def start(self) -> None:
+        """Watch tokens, users and the clock from now on."""
+        self._sessions.validators.append(self._problem)
+        for token in self._tokens:
+            self._remember_owner(token)
+        self._users.on_change.append(self._users_changed)
+        self._metadata.on_commit(self._committed)
+        self._tasks.spawn(self._watch(), "API tokens")
+
+    async def close(self) -> None:
+        """Store the last uses that are not stored yet; a disk that refuses them is not in the way."""
+        with suppress(RivvenError, OSError):
+            await self._store_uses(0)
+
+    # -- sessions --------------------------------------------------------------------------------------------
+
+    def _problem(self, subject: Subject, credential: Credential) -> str | None:
+        # A session knows when its token ended as it was at the login, and sees to that itself.
+        now_ms = self._changed_at.get(credential.id, lambda: 0)
+        return self.authentication.no_longer_valid(credential, subject.groups, now_ms())
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        for event in events:
+            if isinstance(event, TokenStored):
+                self._remember_end(event.token)
+                self._remember_owner(event.token)
+                self._changed.set()
+
+    def _remember_end(self, token: Token) -> None:
+        """Note when sessions of this token, which was changed, will have to be looked at again."""
+        self._changed_at[token.token_id] = counted_from_now(self._clock)
+        for end in self._ends_of(token):
+            heapq.heappush(self._ends, end)
+        if len(self._ends) > 4 * len(self._tokens) + 1_000:  # renewed again and again: forget old ends
+            changed = [token for token in self._tokens if token.token_id in self._changed_at]
+            self._changed_at = {token.token_id: self._changed_at[token.token_id] for token in changed}
+            self._ends = [end for token in changed for end in self._ends_of(token)]
+            heapq.heapify(self._ends)
+
+    def _ends_of(self, token: Token) -> list[float]:
+        if token.revoked_at_ms is not None:
+            return []
+        now_ms, now = self._changed_at[token.token_id](), self._clock.monotonic()
+        ends_ms = [token.expires_at_ms]
+        if token.previous is not None:
+            ends_ms.append(token.previous_until_ms)
+        return [now + (end_ms - now_ms) / 1000 for end_ms in ends_ms]
+
+    async def _watch(self) -> None:
+        while True:
+            self._changed.clear()
+            now = self._clock.monotonic()
+            if self._ends and self._ends[0] <= now:
+                while self._ends and self._ends[0] <= now:
+                    heapq.heappop(self._ends)
+                self._sessions.recheck_soon("")
+            wait_s = min(LOOK_S, self._ends[0] - now if self._ends else LOOK_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._changed.wait()
+            await self._store_uses(STORED_EVERY_MS)
+
+    # -- last uses -------------------------------------------------------------------------------------------
+
+    async def _store_uses(self, lag_ms: int) -> None:
+        due = self._uses.due(self._stored_use, lag_ms)
+        for start in range(0, len(due), USES_MAX):
+            await self._metadata.submit(RecordTokenUses(tuple(due[start : start + USES_MAX])))
+
+    def _stored_use(self, token_id: str) -> LastUse | None:
+        token = self._tokens.find(token_id)
+        return None if token is None else (token.last_used_ms, token.last_used_from)
+
+    # -- owners ----------------------------------------------------------------------------------------------
+
+    def _remember_owner(self, token: Token) -> None:
+        if token.local_owner:
+            name = token.owner.name
+            self._owners[name] = self._users.find(name) is not None
+
+    def _users_changed(self) -> None:
+        """Revoke the tokens of users that were here and are no more."""
+        for name, was_here in self._owners.items():
+            self._owners[name] = here = self._users.find(name) is not None
+            if was_here and not here:
+                revoke = self._metadata.submit(RevokeTokensOf(Principal("User", name)))
+                self._tasks.spawn(revoke, "revoke the tokens of a deleted user")
+
+
+def open_tokens(
+    keys: TokenHashKeys,
+    authentication: Authentication,
+    metadata: MetadataService,
+    sessions: Sessions,
+    clock: Clock,
+    tasks: Tasks,
+) -> ApiTokens:
+    """The tokens of this broker, accepted from now on; `keys` are those they are hashed with."""
+    tokens = ApiTokens(metadata, authentication.users, sessions, keys, clock, tasks)
+    services = authentication.services
+    services.tokens = services.passwords.tokens = services.bearer.tokens = tokens.authentication
+    authentication.services.passwords.tokens = tokens.authentication
+    tokens.start()
+    return tokens

@@ -1,0 +1,18 @@
+"""The provider `file` of the section `storage.encryption`; what it does is in `rivven_keys.keyring_file`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from rivven.config.storage import EncryptionConfig
+from rivven.keys.key_file import PrivateFiles
+from rivven_keys.keyring_file import *  # noqa: F403
+from rivven_keys.keyring_file import KEYRING_NAME, KeyringFile
+
+
+def open_keyring(config: EncryptionConfig) -> KeyringFile:
+    """The factory of `key_source: file`; `key_directory` must be given. Opens nothing yet."""
+    assert config.key_directory is not None
+    path: Path = config.file.path or config.key_directory / KEYRING_NAME
+    reference = config.file.passphrase
+    return KeyringFile(PrivateFiles(), str(path), reference.reveal if reference is not None else None)

@@ -1,0 +1,77 @@
+"""The roles of one broker: built-in, of the roles file - read again when it changes - and of the metadata."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.service import MetadataService
+from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.followed_file import FollowedFile, why
+from rivven.core.tasks import Tasks
+from rivven.core.watched_files import WatchedFiles
+from rivven.rights.roles import FileRoles, RoleDirectory, UserRoles
+from rivven.rights.roles_file import FILE_BYTES_MAX, parse_roles
+from rivven.telemetry import Metrics
+
+_log = logging.getLogger("rivven.authorization")
+
+
+def open_roles(
+    config: Config, metadata: MetadataService, users: UserRoles, tasks: Tasks, metrics: Metrics
+) -> RoleDirectory:
+    """The role directory; with a roles file it is loaded and watched from now on. Raises StartFailed."""
+    directory = RoleDirectory(lambda: metadata.image.of(Roles), users)
+    path = config.authorization.rbac.file
+    if path is not None:
+        file = RolesFile(path, directory, metrics)
+        file.open()
+        tasks.spawn(file.watched.run(), "watch the roles file")
+    return directory
+
+
+class RolesFile:
+    """Keeps a directory's file roles up to date; a file that cannot be used leaves the last good ones."""
+
+    def __init__(
+        self, path: Path, directory: RoleDirectory, metrics: Metrics, key: str = "authorization.rbac.file"
+    ) -> None:
+        self._file = FollowedFile(key, path, FILE_BYTES_MAX, "`roles: {}`", metrics)
+        self._key = key
+        self._directory = directory
+        self.watched = WatchedFiles("the roles file", lambda: [path], self.reload)
+
+    def open(self) -> None:
+        """The first load. Raises StartFailed."""
+        self.watched.mark()
+        try:
+            self._load()
+        except ValueError as error:
+            raise StartFailed(
+                f"{self._key}: {error}",
+                "correct the roles file, or name another",
+                ExitCode.CONFIG,
+            ) from None
+
+    def reload(self) -> None:
+        """Take over a changed file, if it can be used."""
+        try:
+            roles = self._load()
+        except ValueError as error:
+            self._file.refused()
+            _log.error("the changed roles file is not used, the roles from before stay: %s", error)
+        else:
+            _log.info("roles file loaded: %d roles, %d bindings", len(roles.roles), len(roles.bindings))
+
+    def _load(self) -> FileRoles:
+        path = self._file.path
+        try:
+            content = self._file.read()
+        except (OSError, ValueError) as error:
+            raise ValueError(f"{path}: {why(error)}") from None
+        roles = parse_roles(content, path.name, self._directory.stored_names())
+        self._directory.replace_file(roles)
+        self._file.taken(content)
+        return roles

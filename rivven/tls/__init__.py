@@ -1,0 +1,1 @@
+"""Certificates: how they are made, read, trusted, and replaced while the broker runs."""

@@ -1,0 +1,202 @@
+"""Certificate revocation lists (RFC 5280 5) as the broker uses them: complete lists of one authority. Pure.
+
+Delta lists, indirect lists and lists of some reasons are refused: taken for complete ones they would let
+revoked certificates in. A complete one may name the point where it is distributed, and be about the
+certificates of users alone (as step-ca's are), with or without another about those of authorities. It must
+not read files, nor decide what an expired list means.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from cryptography import x509
+
+from rivven.tls.x509_signatures import Name, comparable, list_issued_by
+
+LISTS_MAX = 64
+"""Lists of one file: an authority has one, and a bundle a few authorities."""
+
+ENTRIES_MAX = 500_000
+"""Revoked certificates of one file; each costs some 100 bytes of memory."""
+
+CLOCK_SKEW_MS = 300_000
+"""How far ahead of ours an authority's clock may be."""
+
+NO_CRL_SIGN = "its certificate may sign no lists (keyUsage without cRLSign)"
+
+_BEGIN, _END = b"-----BEGIN X509 CRL-----", b"-----END X509 CRL-----"
+
+
+class UnusableCrl(ValueError):
+    """A list that cannot be used, with the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Crl:
+    """One authority's list. Times are wall-clock milliseconds; `revoked` are serial numbers."""
+
+    issuer: str
+    name: Name = field(repr=False)
+    key_id: bytes | None = field(repr=False)
+    this_update_ms: int
+    next_update_ms: int
+    revoked: frozenset[int] = field(repr=False)
+    point: str
+    """Where it says that it is distributed, and about what; empty when it does not."""
+    users: bool
+    authorities: bool
+    """Whether it is about certificates of users (clients and servers), and about those of authorities."""
+    _list: x509.CertificateRevocationList = field(repr=False)
+
+    def is_of(self, authority: x509.Certificate) -> bool:
+        """Whether this authority signed it, allowed to or not."""
+        return self.may_be_of(authority) and list_issued_by(self._list, authority)
+
+    def covers(self, certificate: x509.Certificate) -> bool:
+        """Whether the list is about certificates of this kind."""
+        try:
+            basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        except x509.ExtensionNotFound:
+            return self.users
+        return self.authorities if basic.ca else self.users
+
+    def may_be_of(self, authority: x509.Certificate) -> bool:
+        """Whether names and key ids say that the list is this authority's; the signature is not looked at."""
+        if comparable(authority.subject) != self.name:
+            return False
+        own = key_id_of(authority)
+        return own is None or self.key_id is None or own == self.key_id
+
+
+def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
+    """The lists of a PEM file. Raises UnusableCrl."""
+    found: list[Crl] = []
+    entries = 0
+    position = pem.find(_BEGIN)
+    while position >= 0:
+        end = pem.find(_END, position)
+        if end < 0:
+            raise UnusableCrl("a list has no END line")
+        if len(found) >= LISTS_MAX:
+            raise UnusableCrl(f"more than {LISTS_MAX} lists")
+        found.append(_parse(pem[position : end + len(_END)], now_ms, ENTRIES_MAX - entries))
+        entries += len(found[-1].revoked)
+        position = pem.find(_BEGIN, end)
+    for crl in found:
+        if not any(candidate.users for candidate in found if candidate.name == crl.name):
+            raise UnusableCrl(f"the list of {crl.issuer} is about authorities only, and none about users")
+    return found
+
+
+def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
+    """Refuse a list that is an authority's by its name but not by its signature, or whose authority may sign
+    none: without it the authority would be one without a list, and nothing would be checked. Raises
+    UnusableCrl."""
+    for crl in crls:
+        named = [authority for authority in authorities if crl.may_be_of(authority)]
+        signers = [name for name in named if crl.is_of(name)]
+        if named and not signers:
+            raise UnusableCrl(f"the list of {crl.issuer} is not signed by it")
+        if signers and not any(map(may_sign, signers)):
+            raise UnusableCrl(f"the list of {crl.issuer} does not count: {NO_CRL_SIGN}")
+
+
+def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
+    """Refuse a list older than the one it would replace: whoever was revoked since would come in again.
+
+    Raises UnusableCrl.
+    """
+    for crl in crls:
+        for old in before:
+            same = (old.name, old.key_id, old.point) == (crl.name, crl.key_id, crl.point)
+            if same and crl.this_update_ms < old.this_update_ms:
+                raise UnusableCrl(f"the list of {crl.issuer} is older than the one in force")
+
+
+def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
+    """Refuse lists among which that of an authority is missing which had one and is still trusted: without it
+    nothing of the authority's would be checked, and whoever it revoked would come in again.
+
+    Raises UnusableCrl.
+    """
+    for authority in authorities:
+        had = {old.point: old.issuer for old in before if old.is_of(authority)}
+        has = {crl.point for crl in crls if crl.is_of(authority)}
+        if len(has) < len(had):  # a point may have moved
+            lost = "no list" if not has else f"{len(has)} instead of {len(had)} lists"
+            issuer = next(iter(had.values()))
+            raise UnusableCrl(f"has {lost} of {issuer} any more, which is still in ca_path")
+
+
+def may_sign(authority: x509.Certificate) -> bool:
+    """Whether an authority's certificate lets it sign lists (RFC 5280 6.3.3 f); one without key usage may."""
+    try:
+        return authority.extensions.get_extension_for_class(x509.KeyUsage).value.crl_sign
+    except x509.ExtensionNotFound:
+        return True
+    except (x509.DuplicateExtension, ValueError):
+        return False
+
+
+def key_id_of(authority: x509.Certificate) -> bytes | None:
+    """The authority's own key identifier, None when it does not say one."""
+    try:
+        return authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+        return None
+
+
+def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
+    try:
+        crl = x509.load_pem_x509_crl(pem)
+        issuer = crl.issuer.rfc4514_string()
+        point = _distribution_point(crl, issuer)
+        users = point is None or not point.only_contains_ca_certs
+        authorities = point is None or not point.only_contains_user_certs
+        serials: set[int] = set()
+        for entry in crl:
+            if len(serials) >= entries_max:
+                raise UnusableCrl(f"more than {ENTRIES_MAX} revoked certificates")
+            serials.add(entry.serial_number)
+        updated, due = crl.last_update_utc, crl.next_update_utc
+        key_id = _authority_key_id(crl)
+        name = comparable(crl.issuer)
+    except UnusableCrl:
+        raise
+    except (ValueError, TypeError, x509.DuplicateExtension, x509.InvalidVersion) as error:
+        raise UnusableCrl(f"a damaged list: {error}") from None
+    if due is None:
+        raise UnusableCrl(f"the list of {issuer} does not say when the next one comes")
+    this_ms, next_ms = int(updated.timestamp() * 1000), int(due.timestamp() * 1000)
+    if this_ms > now_ms + CLOCK_SKEW_MS:
+        raise UnusableCrl(f"the list of {issuer} begins at {updated:%Y-%m-%dT%H:%M:%SZ}")
+    where = "" if point is None else repr(point)
+    return Crl(issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, crl)
+
+
+def _distribution_point(
+    crl: x509.CertificateRevocationList, issuer: str
+) -> x509.IssuingDistributionPoint | None:
+    """What a list says it is about; refuses one that is not complete, or not its own authority's."""
+    point = None
+    for extension in crl.extensions:
+        value = extension.value
+        if isinstance(value, x509.DeltaCRLIndicator):
+            raise UnusableCrl(f"the list of {issuer} is a delta; a complete list is needed")
+        if isinstance(value, x509.IssuingDistributionPoint):
+            if value.indirect_crl or value.only_contains_attribute_certs or value.only_some_reasons:
+                raise UnusableCrl(f"the list of {issuer} covers only a part, or is not its own authority's")
+            point = value
+        elif extension.critical and isinstance(value, x509.UnrecognizedExtension):
+            oid = extension.oid.dotted_string
+            raise UnusableCrl(f"the list of {issuer} has a critical extension that is not understood, {oid}")
+    return point
+
+
+def _authority_key_id(crl: x509.CertificateRevocationList) -> bytes | None:
+    try:
+        return crl.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier
+    except x509.ExtensionNotFound:
+        return None

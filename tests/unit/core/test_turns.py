@@ -1,0 +1,63 @@
+"""Long work gets one piece in each turn of the loop, whoever asks for how much."""
+
+import asyncio
+import itertools
+
+from rivven.core.turns import Scheduler, this_turn
+
+PIECES = 5
+
+
+async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIECES) -> None:
+    turn = turns.begin(whose)
+    for _ in range(pieces):
+        await turn.next()
+        done.append(whose)
+
+
+async def test_one_piece_is_done_in_each_turn_of_the_loop_and_principals_take_turns() -> None:
+    turns, done, seen = Scheduler(seconds=0), list[str](), list[int]()
+    many = [asyncio.ensure_future(work(turns, "greedy", done)) for _ in range(20)]
+    one = asyncio.ensure_future(work(turns, "modest", done))
+    while not one.done():
+        seen.append(len(done))
+        await asyncio.sleep(0)
+    assert max(after - before for before, after in itertools.pairwise(seen)) == 1
+    assert done.count("greedy") <= PIECES + 2, "the others' number does not count"
+    await asyncio.gather(*many)
+    assert len(done) == 21 * PIECES
+
+
+async def test_who_gave_up_holds_up_nobody() -> None:
+    turns, done = Scheduler(seconds=0), list[str]()
+    gone = asyncio.ensure_future(work(turns, "a", done))
+    stays = asyncio.ensure_future(work(turns, "b", done))
+    await asyncio.sleep(0)
+    gone.cancel()
+    await stays
+    assert done == ["b"] * PIECES
+
+
+async def test_a_short_piece_is_not_over_and_waiting_for_something_else_begins_another() -> None:
+    turn = Scheduler(seconds=60).begin()
+    assert this_turn() is turn
+    assert not turn.over() and turn.pieces == 1
+    hurried = Scheduler(seconds=0).begin()
+    assert hurried.over()
+    await hurried.next()
+    assert hurried.pieces == 2 and hurried.busy_s < 1
+    hurried.again()
+    assert hurried.pieces == 2, "others were not waited for"
+
+
+async def test_a_generator_runs_to_its_value_and_slices_keep_the_order() -> None:
+    turn = Scheduler(seconds=0).begin()
+
+    def steps():
+        for _ in range(3):
+            yield
+        return "value"
+
+    assert await turn.through(steps()) == "value"
+    assert turn.pieces == 4
+    assert [some async for some in turn.slices(range(5), 2)] == [[0, 1], [2, 3], [4]]

@@ -1,0 +1,144 @@
+"""What the engine would not survive is refused, and long chains mean what they say."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rivven.rights.authorizer import Verdict
+from rivven.rights.cedar import binding
+from rivven.rights.cedar.book import PoliciesRefused, parse_book
+from rivven.rights.cedar.engine import Rules
+from rivven.rights.cedar.evaluation import Asker
+from rivven.rights.cedar.nesting import NestedTooDeep, joined, shallow
+from rivven.rights.cedar.policies import load_schema
+from rivven.rights.cedar.statements import split_statements
+from rivven.types import Operation, ResourceType
+
+POLICY = '@id("x")\npermit(principal, action, resource)\nwhen {{ {} }};'
+ALICE = Asker("alice", (), (), None, {"client_id": "a"})
+DEEP = {
+    "brackets": lambda n: "(" * n + "true" + ")" * n,
+    "not": lambda n: "!" * n + "true",
+    "not in brackets": lambda n: "!(" * n + "true" + ")" * n,
+    "minus": lambda n: "-" * n + "1 == 1",
+    "minus in brackets": lambda n: "-(" * n + "1" + ")" * n + " == 1",
+    "sets": lambda n: "[" * n + "1" + "]" * n + " == 1",
+    "records": lambda n: "{a: " * n + "1" + "}" * n + " == 1",
+    "if": lambda n: "if true then " * n + "true" + " else false" * n,
+    "else if": lambda n: "if false then true else " * n + "true",
+    "attributes": lambda n: "context" + ".a" * n + " == 1",
+    "index": lambda n: "context" + '["a"]' * n + " == 1",
+    "has": lambda n: "context has a" + ".a" * n,
+    "calls": lambda n: "[1]" + ".contains(1)" * n,
+    "sum": lambda n: "1" + " + 1" * n + " == 1",
+    "not closed": lambda n: "[{(" * n,
+    "brackets in a chain": lambda n: "(true || " * n + "true" + ")" * n,
+}
+
+
+def answer(condition: str) -> Verdict:
+    rules = Rules(parse_book({"a.cedar": POLICY.format(condition)}, "policies", load_schema()))
+    return rules.exactly(ALICE, Operation.READ, ResourceType.TOPIC, "t").verdict
+
+
+@pytest.mark.parametrize("levels", [60, 1000, 20_000])
+@pytest.mark.parametrize("shape", DEEP)
+def test_deep_nesting_is_refused_with_its_line(shape: str, levels: int) -> None:
+    with pytest.raises(PoliciesRefused) as refused:
+        answer(DEEP[shape](levels))
+    assert str(refused.value) == "a.cedar:3: nested deeper than 50 levels"
+
+
+@pytest.mark.parametrize(
+    "shape", ["brackets", "if", "else if", "not in brackets", "minus in brackets", "sum"]
+)
+def test_what_people_nest_is_taken(shape: str) -> None:
+    answer(DEEP[shape](20))
+
+
+def test_what_the_engine_would_not_read_again_is_refused_too() -> None:
+    """Every bracket holds several operators, which the text alone does not count."""
+    with pytest.raises(PoliciesRefused, match="nested deeper than 50 levels"):
+        answer("(true || true && 1 == 1 && " * 45 + "true" + ")" * 45)
+
+
+def test_five_thousand_alternatives() -> None:
+    others = " || ".join(f'context.client_id == "{number}"' for number in range(5000))
+    assert answer(others) is Verdict.NO_OPINION
+    assert answer(f'{others} || context.client_id == "a"') is Verdict.ALLOW
+
+
+@pytest.mark.parametrize("members", [10, 500])
+def test_long_chains_are_taken_and_mean_the_same(members: int) -> None:
+    other, mine = 'context.client_id == "b"', 'context.client_id == "a"'
+    assert answer(" || ".join([other] * members)) is Verdict.NO_OPINION
+    assert answer(" || ".join([other] * members + [mine])) is Verdict.ALLOW
+    assert answer(" && ".join([mine] * members)) is Verdict.ALLOW
+    assert answer(" && ".join([mine] * members + [other])) is Verdict.NO_OPINION
+    assert answer(" || // why\n".join([f"({other} && {mine})"] * members + [mine])) is Verdict.ALLOW
+    assert answer(" } unless { ".join([mine] + [other] * members)) is Verdict.ALLOW
+    assert answer(" } unless { ".join([mine] + [other] * members + [mine])) is Verdict.NO_OPINION
+
+
+def test_a_list_of_many_is_no_nesting() -> None:
+    users = ", ".join(f'User::"{number}"' for number in range(5000))
+    assert answer(f'principal in [{users}, User::"alice"]') is Verdict.ALLOW
+
+
+def test_ordinary_policies_stay_as_they_are_written() -> None:
+    for path in (Path(__file__).parents[4] / "config").rglob("*.cedar"):
+        for statement in split_statements(path.read_text()):
+            assert shallow(statement.text) == statement.text
+
+
+def test_few_clauses_stay_as_they_are() -> None:
+    policy = {"conditions": [{"kind": "when", "body": {"Value": True}}] * 3}
+    assert joined(policy) is policy
+
+
+TERMS = st.recursive(
+    st.sampled_from(["true", "false", "1 == 2", '"||" == "&&"', "context has a.b", "x // ( ||\n == 1"]),
+    lambda inner: st.one_of(
+        st.tuples(st.sampled_from([" || ", "&&"]), st.lists(inner, min_size=1, max_size=6)).map(
+            lambda found: found[0].join(found[1])
+        ),
+        inner.map(lambda term: f"({term})"),
+        inner.map(lambda term: f"[1, ({term})].contains({{a: {term}, b: 2}})"),
+        st.tuples(inner, inner, inner).map("if {0[0]} then {0[1]} else {0[2]}".format).map("({})".format),
+    ),
+    max_leaves=40,
+)
+
+
+def _flat(node: object) -> object:
+    """Chains as lists, however they are bracketed."""
+    if isinstance(node, list):
+        return [_flat(one) for one in node]
+    if not isinstance(node, dict) or not node:
+        return node
+    (name, value), *more = node.items()
+    if more or name not in ("||", "&&"):
+        return {key: _flat(one) for key, one in node.items()}
+    members: list[object] = []
+    for side in (_flat(value["left"]), _flat(value["right"])):
+        members += side[name] if isinstance(side, dict) and list(side) == [name] else [side]
+    return {name: members}
+
+
+@given(TERMS)
+def test_the_engine_reads_the_same_expression(condition: str) -> None:
+    policy = POLICY.format(condition.replace("x ", "1 "))
+    chain = " || ".join(["true"] * 20)  # so that it is not left as it is
+    policy = policy.replace("when {", f"when {{ {chain} }} when {{")
+    try:
+        other = shallow(policy)
+    except NestedTooDeep:
+        return
+    assert other != policy
+    forms = [json.loads(binding.cedarpy().policies_to_json_str(text)) for text in (policy, other)]
+    assert _flat(forms[0]) == _flat(forms[1])

@@ -1,0 +1,43 @@
+"""A roles file is followed, and one that cannot be used takes nobody's role away."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from rivven.core.failures import StartFailed
+from rivven.rights.live_roles import RolesFile
+from rivven.rights.roles import RoleDirectory
+from rivven.telemetry import Metrics
+
+BINDING = "bindings:\n  readonly: {users: [alice]}\n"
+
+
+@pytest.mark.parametrize(
+    ("broken", "reason"),
+    [("", "is empty"), (" \n", "is empty"), (BINDING[:-4], "ends within a line"), ("roles: [", "line")],
+)
+async def test_what_cannot_be_used_leaves_the_roles_from_before(
+    tmp_path: Path, broken: str, reason: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    path, directory = tmp_path / "roles.yaml", RoleDirectory()
+    path.write_text(BINDING)
+    file = RolesFile(path, directory, Metrics())
+    file.open()
+    assert directory.roles_of("alice", ()) == ("readonly",)
+    path.write_text(broken)
+    assert await file.watched.look_once()
+    assert directory.roles_of("alice", ()) == ("readonly",)
+    assert reason in caplog.text
+    path.write_text("roles: {}\n")
+    assert await file.watched.look_once()
+    assert directory.roles_of("alice", ()) == ()
+
+
+@pytest.mark.parametrize("text", ["", "\ufeff\n", "roles: ["])
+def test_a_start_takes_no_empty_and_no_broken_file(tmp_path: Path, text: str) -> None:
+    path = tmp_path / "roles.yaml"
+    path.write_text(text)
+    with pytest.raises(StartFailed, match=r"authorization\.rbac\.file: .*roles\.yaml"):
+        RolesFile(path, RoleDirectory(), Metrics()).open()

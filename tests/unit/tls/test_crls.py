@@ -1,0 +1,144 @@
+"""Which revocation lists are usable, and whose they are."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from cryptography import x509
+
+from rivven.tls import crls
+from rivven.tls.crls import (
+    UnusableCrl,
+    check_kept,
+    check_newer,
+    check_signatures,
+    may_sign,
+    parse_crls,
+)
+from tests.shipped.authority import DAY_S, Authority, point
+from tests.shipped.pki import key_usage
+
+
+def now_ms() -> int:
+    return int(time.time() * 1000)
+
+
+def refusal(pem: bytes) -> str:
+    with pytest.raises(UnusableCrl) as refused:
+        parse_crls(pem, now_ms())
+    return str(refused.value)
+
+
+def test_what_a_list_says() -> None:
+    authority, other = Authority(), Authority("other")
+    leaf = authority.issue()
+    first, second = parse_crls(authority.crl(leaf) + other.crl(), now_ms())
+    assert first.revoked == {leaf.certificate.serial_number}
+    assert first.issuer == "CN=root"
+    assert abs(first.next_update_ms - now_ms() - DAY_S * 1000) < 10_000
+    assert not second.revoked
+    assert first.is_of(authority.certificate)
+    assert not first.is_of(other.certificate)
+
+
+def test_partial_lists_are_refused() -> None:
+    authority = Authority()
+    delta = authority.crl(extensions=[(x509.DeltaCRLIndicator(1), True)])
+    assert "is a delta" in refusal(delta)
+    for narrowed in (
+        {"only_contains_attribute_certs": True},
+        {"indirect_crl": True, "url": "http://ca/crl"},
+        {"only_some_reasons": frozenset([x509.ReasonFlags.key_compromise]), "url": "http://ca/crl"},
+    ):
+        assert "covers only a part" in refusal(authority.crl(extensions=[point(**narrowed)]))
+    other = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
+    assert "not understood, 1.2.3.4" in refusal(authority.crl(extensions=[(other, True)]))
+
+
+def test_a_complete_list_may_say_where_it_is_distributed() -> None:
+    """step-ca's does, in a critical extension."""
+    authority = Authority()
+    leaf = authority.issue()
+    for about in ({}, {"only_contains_user_certs": True}):
+        extensions = [point("https://ca.example/1.0/crl", **about), (x509.CRLNumber(7), True)]
+        (crl,) = parse_crls(authority.crl(leaf, extensions=extensions), now_ms())
+        assert crl.revoked == {leaf.certificate.serial_number}
+        assert crl.covers(leaf.certificate)
+        assert crl.covers(authority.certificate) is not bool(about)
+        check_signatures([crl], [authority.certificate])
+
+
+def test_a_list_about_authorities_needs_one_about_users_beside_it() -> None:
+    authority = Authority()
+    users, authorities = (
+        authority.crl(extensions=[point(**{f"only_contains_{kind}_certs": True})]) for kind in ("user", "ca")
+    )
+    assert len(parse_crls(authorities + users, now_ms())) == 2
+    assert "is about authorities only, and none about users" in refusal(
+        authorities + Authority("other").crl()
+    )
+
+
+def test_a_signer_of_lists_must_be_one() -> None:
+    """RFC 5280 6.3.3 (f), where there is a key usage extension at all."""
+    usage = (key_usage(key_cert_sign=True), True)
+    authority = Authority(extensions=[usage])
+    lists = parse_crls(authority.crl(), now_ms())
+    with pytest.raises(UnusableCrl, match="keyUsage without cRLSign"):
+        check_signatures(lists, [authority.certificate])
+    renewed = Authority(key=authority.key)
+    check_signatures(lists, [authority.certificate, renewed.certificate])
+    assert may_sign(Authority(ca=False).certificate), "one without the extension"
+
+
+def test_damaged_and_early_lists_are_refused() -> None:
+    pem = Authority().crl()
+    assert refusal(pem[:-30]) == "a list has no END line"
+    assert "damaged" in refusal(pem[:60] + b"AAAA" + pem[64:])
+    assert "begins at" in refusal(Authority().crl(begin=DAY_S, seconds=2 * DAY_S))
+
+
+def test_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    authority = Authority()
+    pem = authority.crl(authority.issue(), authority.issue())
+    monkeypatch.setattr(crls, "ENTRIES_MAX", 3)
+    assert "more than 3 revoked" in refusal(pem + pem)
+    monkeypatch.setattr(crls, "LISTS_MAX", 1)
+    assert "more than 1 lists" in refusal(Authority().crl() + Authority().crl())
+
+
+def test_a_list_must_be_signed_by_the_authority_it_names() -> None:
+    authority, successor = Authority(), Authority()
+    crl = parse_crls(authority.crl(), now_ms())
+    check_signatures(crl, [authority.certificate])
+    check_signatures(crl, [Authority("other").certificate])
+    check_signatures(crl, [successor.certificate])  # its key id says that it is not this one's
+    forged = parse_crls(authority.crl(signed_by=successor.key), now_ms())
+    with pytest.raises(UnusableCrl, match="not signed by it"):
+        check_signatures(forged, [authority.certificate])
+
+
+def test_an_older_list_does_not_replace_a_newer_one() -> None:
+    authority = Authority()
+    old, new = (parse_crls(authority.crl(begin=begin), now_ms()) for begin in (-600, -60))
+    check_newer(new, old)
+    check_newer(new, new)
+    check_newer(old, parse_crls(Authority("other").crl(), now_ms()))
+    with pytest.raises(UnusableCrl, match="older than the one in force"):
+        check_newer(old, new)
+
+
+def test_the_list_of_an_authority_that_is_still_trusted_may_not_vanish() -> None:
+    kept, other = Authority("kept"), Authority("other")
+    before = parse_crls(kept.crl() + other.crl(), now_ms())
+    after = parse_crls(kept.crl(), now_ms())
+    check_kept(after, before, [kept.certificate])
+    check_kept(before, after, [kept.certificate, other.certificate])
+    first, second, moved = (kept.crl(extensions=[point(f"http://ca/{name}")]) for name in "abc")
+    both = parse_crls(first + second, now_ms())
+    check_kept(parse_crls(moved, now_ms()), parse_crls(first, now_ms()), [kept.certificate])
+    with pytest.raises(UnusableCrl, match="has 1 instead of 2 lists of CN=kept any more"):
+        check_kept(parse_crls(first, now_ms()), both, [kept.certificate])
+    with pytest.raises(UnusableCrl, match="has no list of CN=other any more"):
+        check_kept(after, before, [kept.certificate, other.certificate])
