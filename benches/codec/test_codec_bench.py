@@ -135,7 +135,7 @@ def metadata_answer(entries: list[Any]) -> m.MetadataResponse:
 
 @pytest.mark.parametrize("size", [1024, 64 * 1024])
 def test_produce_v9_parse_and_answer(within: Any, size: int) -> None:
-    """The issue's budget: 6 µs for both; the body of a request in, the body of its answer out."""
+    """The budget: 6 µs for both; the body of a request in, the body of its answer out."""
     frame, answer = produce_frame(size), produce_answer()
     _, pos = codec.parse_request_header(frame)
 

@@ -170,7 +170,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Admin API": (
         L("body", "http.admin.hygiene:BODY_BYTES_MAX", "413", "bytes"),
         L("headers", "http.admin.hygiene:HEADERS_MAX", "431"),
-        L("headers and path together", "http.admin.hygiene:HEAD_BYTES_MAX", "431", "bytes"),
+        L("headers and path together", "http.connection:HEAD_BYTES_MAX", "431", "bytes"),
         L("items of one page", "http.admin.pages:LIMIT_MAX", "422"),
         L("events of one search", "http.admin.audit:LIMIT_MAX", "422"),
     ),

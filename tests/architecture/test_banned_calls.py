@@ -65,6 +65,10 @@ RULES = (
         "entropy is passed in, so that tests repeat and security has one source",
         {
             "rivven.app.*": "the composition root hands os.urandom out",
+            "rivven.identity.service": "hands os.urandom to the mechanisms",
+            "rivven.identity.token_upkeep": "hands it to the token service",
+            "rivven.keys.topic_shredding": "ids of certificates, which only have to be new",
+            "rivven.keys.erasure_completion": "the same",
             "rivven.log.directory": "default of the ids of a new directory",
             "rivven.log.sealing": "nonces: one that repeats would open what is sealed",
             "rivven.machine.journal_sealing": "keys and nonces, as there",

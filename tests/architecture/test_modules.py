@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from tests.architecture.source import (
     modules_imported,
 )
 
+FUNCTION_LINES_MAX = 70
 # A module that answers "what is in there?" with "things" has no place here.
 BANNED_NAMES = frozenset(
     {"utils", "util", "helpers", "helper", "common", "manager", "base", "misc", "stuff", "tools"}
@@ -110,3 +112,20 @@ def test_fakes_do_not_reach_the_broker() -> None:
             assert not [name for name in modules_imported(module) if name.startswith("rivven.testing")], (
                 module.name
             )
+
+
+def test_no_function_is_too_long() -> None:
+    assert not [
+        f"{module.path}:{node.lineno} {node.name}"
+        for module in modules()
+        for node in ast.walk(module.tree)
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+        and node.end_lineno - node.lineno >= FUNCTION_LINES_MAX
+    ]
+
+
+def test_there_is_no_import_circle() -> None:
+    """Imports inside functions and for type checking count too. The sorter raises and names a circle."""
+    graph = {module.name: modules_imported(module) - {module.name} for module in modules()}
+    order = list(TopologicalSorter(graph).static_order())
+    assert order.index("rivven.log.writer") < order.index("rivven.app.broker")

@@ -34,6 +34,7 @@ PURE = (
     "!rivven.identity.verification",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.session*",  # ends live sessions
+    "!rivven.identity.bootstrap",  # names files
     "!rivven.identity.dev_profile",  # writes client files
     "!rivven.identity.token_upkeep",  # runs in a task
     "!rivven.identity.watched_users",  # follows the users file

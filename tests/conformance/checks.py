@@ -1,4 +1,4 @@
-"""What each API checks (kafka.md 2.8), as a table that the matrix of `test_deny_all` is compared with."""
+"""What each API checks, as a table that the matrix of `test_deny_all` is compared with."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ REMOVES = {ApiKey.DELETE_TOPICS, ApiKey.DELETE_GROUPS}
 
 
 def implies(held: Grant, needed: Grant) -> bool:
-    """Allowed operations that include another (kafka.md 2.8)."""
+    """Allowed operations that include another."""
     if held[0] is not needed[0]:
         return False
     if held[1] is needed[1]:

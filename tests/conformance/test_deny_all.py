@@ -1,7 +1,7 @@
 """Every API, by those who may do nothing and by those who may do exactly one thing.
 
 A user without rights succeeds nowhere and cannot tell what exists from what does not. Then the matrix: every
-API against every single permission, compared with the table of what each API checks (kafka.md 2.8).
+API against every single permission, compared with the table of what each API checks.
 """
 
 from __future__ import annotations

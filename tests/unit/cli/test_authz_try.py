@@ -193,7 +193,7 @@ def test_replay_of_what_the_trail_wrote(
 def test_replay_names_what_a_log_does_not_tell(
     tmp_path: Path, policies: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The example of the Rivven document has neither groups nor facts of the connection but the address."""
+    """The example has neither groups nor facts of the connection but the address."""
     log = tmp_path / "audit.log"
     example = {
         "timestamp": "2026-01-25T10:30:00.123Z",

@@ -1,4 +1,4 @@
-"""The section `audit`: the Rivven document's examples are taken, contradictions are refused by name."""
+"""The section `audit`: typical examples are taken, contradictions are refused by name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The section `storage`: the Rivven document's example is taken, contradictions are refused by name."""
+"""The section `storage`: a typical example is taken, contradictions are refused by name."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ roles:
       - resource: "*"
         actions: [describe, list]
 """
-"""The example of the Rivven security document."""
+"""A typical roles file."""
 
 
 def test_the_example_of_the_security_document() -> None:
