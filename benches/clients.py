@@ -1,6 +1,7 @@
 """How fast Python programs produce and consume through `rivven_client`, beside confluent-kafka and aiokafka.
 
-All three have the same settings and one answer for each record; they take turns within one run.
+All three have the same settings and one answer for each record; they take turns within one run. Consuming
+record by record is compared with confluent-kafka's `poll`, and consuming batches with its `consume`.
 """
 
 from __future__ import annotations
@@ -123,12 +124,12 @@ async def aiokafka_sends(broker: Broker, topic: str, value: bytes, count: int) -
         return clock.measured
 
 
-def confluent_consumes(broker: Broker, topic: str, count: int) -> Measured:
+def confluent_consumes(broker: Broker, topic: str, count: int, batches: bool) -> Measured:
     from confluent_kafka import Consumer as Raw
 
     consumer = Raw(
         broker.settings_for("confluent")
-        | {"group.id": "confluent", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        | {"group.id": f"confluent-{batches}", "auto.offset.reset": "earliest", "enable.auto.commit": False}
         | {"fetch.queue.backoff.ms": 10}  # as our consumer sets it
     )
     consumer.subscribe([topic])
@@ -136,6 +137,9 @@ def confluent_consumes(broker: Broker, topic: str, count: int) -> Measured:
     clock = Clock(count)
     size = 0
     with clock:
+        while count > 0 and not batches:
+            size += len(consumer.poll(30).value())
+            count -= 1
         while count > 0:
             for message in consumer.consume(1000, 0.05):
                 size += len(message.value())
@@ -154,6 +158,21 @@ async def consumes(broker: Broker, topic: str, count: int) -> Measured:
                 size += len(record.value or b"")
                 count -= 1
                 if not count:
+                    break
+        return clock.measured
+
+
+async def consumes_batches(broker: Broker, topic: str, count: int) -> Measured:
+    size = 0
+    async with Consumer(topic, group="batches", commit="manual", **login(broker)) as consumer:
+        await anext(consumer)
+        clock = Clock(count)
+        with clock:
+            async for batch in consumer.batches(1000):
+                for record in batch:
+                    size += len(record.value or b"")
+                    count -= 1
+                if count <= 0:
                     break
         return clock.measured
 
@@ -188,7 +207,9 @@ def compare(size: int, count: int, rounds: int) -> dict[str, list[Measured]]:
                 "aiokafka sends": lambda: asyncio.run(aiokafka_sends(broker, "t", value, count)),
             }
             reading: dict[str, Callable[[], Measured]] = {
-                "confluent-kafka consumes": partial(confluent_consumes, broker, "t", 4 * count),
+                "confluent-kafka polls": partial(confluent_consumes, broker, "t", 4 * count, False),
+                "confluent-kafka consumes batches": partial(confluent_consumes, broker, "t", 4 * count, True),
+                "Consumer.batches": lambda: asyncio.run(consumes_batches(broker, "t", 4 * count)),
                 "Consumer": lambda: asyncio.run(consumes(broker, "t", 4 * count)),
                 "aiokafka consumes": lambda: asyncio.run(aiokafka_consumes(broker, "t", 4 * count)),
             }
@@ -209,7 +230,8 @@ def run(report: Report) -> None:
         for peer, ours in (
             ("confluent-kafka produces", "Producer.send"),
             ("confluent-kafka produces", "PipelinedClient.submit"),
-            ("confluent-kafka consumes", "Consumer"),
+            ("confluent-kafka polls", "Consumer"),
+            ("confluent-kafka consumes batches", "Consumer.batches"),
         ):
             ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
             report.add("python clients", ours, f"{size} B, of confluent-kafka", 100 * ratio, "%", "60")

@@ -28,7 +28,8 @@ def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
         if not content:
             yield []
             continue
-        *lines, rest = content.split(b"\n")
+        lines = content.split(b"\n")
+        rest = lines.pop()
         if lines:
             lines[0] = b"".join((*begun, lines[0]))
             begun = []

@@ -128,6 +128,8 @@ def _from_lines(
 ) -> Callable[[list[bytes]], list[Record]]:
     """What makes records of lines; it meets every line, so it does no more than it must."""
     if separator is None and not headers:
+        if key is None and partition < 0:
+            return list
         return lambda lines: [(line, key, partition) for line in lines]
     from rivven_client.bulk import record
 

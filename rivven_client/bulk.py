@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import starmap
+from itertools import repeat, starmap
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.connection import Connection
@@ -18,8 +18,8 @@ from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
 
-Record = tuple[Any, ...]
-"""Value and key as bytes or None, and whatever else `record` puts there; the value alone will do."""
+Record = bytes | tuple[Any, ...]
+"""A bare value, which is sent fastest, or what `record` returns. One writer takes only one of the two."""
 
 ANY_PARTITION = -1
 MANY = 10_000
@@ -122,9 +122,11 @@ class BulkWriter:
 
         send = partial(producer.produce, self._topic)
         while True:
-            waiting = iter(records)
+            waiting: Iterator[Any] = iter(records)
+            bare = records and isinstance(records[0], bytes)
+            calls = map(producer.produce, repeat(self._topic), waiting) if bare else starmap(send, waiting)
             try:
-                deque(starmap(send, waiting), maxlen=0)  # the quickest way to call it for each
+                deque(calls, maxlen=0)  # This runs the loop in C.
                 break
             except BufferError:
                 left = len(list(waiting)) + 1  # with the one that found no room

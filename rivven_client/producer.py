@@ -13,8 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from types import TracebackType
+from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from rivven_client.failures import ClientFailed, FailureKind, Refused
@@ -145,11 +144,13 @@ class Producer(_Producing):
         Records with one key, or for one partition, are written in the order of the calls, awaited or not.
         """
         answer: asyncio.Future[Sent] = asyncio.Future(loop=self._loop or self._running_loop())
+        # A bound method is one object and `partial` is three, which counts when it is done for every record.
+        callback = MethodType(self._answer, answer)
         if headers is None and partition is None and timestamp_ms is None:
-            self._begin(topic, value, key, NO_OPTIONS, partial(self._answer, answer))
+            self._begin(topic, value, key, NO_OPTIONS, callback)
         else:
             options = record_options(headers, partition, timestamp_ms)
-            self._begin(topic, value, key, options, partial(self._answer, answer))
+            self._begin(topic, value, key, options, callback)
         if self._idle:
             self._awake()
         return answer

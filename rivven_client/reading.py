@@ -151,6 +151,10 @@ class Reading:
     ) -> list[Record[Value]]:
         """The record just taken and those after it. A bad value ends the batch; the next call raises it."""
         found = [first]
+        if load is None and not self._unopened:  # No value can be bad, so all are taken at once.
+            messages: list[Any] = self._batch[self._given : self._given + max(0, size - 1)]
+            found += [Record(message, message.value()) for message in messages]
+            self._given += len(messages)
         try:
             while len(found) < size and (message := self.take()) is not None:
                 found.append(record_of(message, load))
