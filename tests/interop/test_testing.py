@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import time
+import venv
 from pathlib import Path
 
 import pytest
 
 from rivven.testing import Broker, BrokerFailed, server
 from rivven.testing.plugin import MARK
+from tests.architecture.source import ROOT
 
 PROJECT = """
 import asyncio
@@ -77,14 +80,10 @@ def test_kafka_python(rivven_broker):
 
 
 ASYNCHRONOUS = """
-import importlib.util
-
 import anyio.to_thread
 import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer
-
-BACKENDS = [name for name in ("asyncio", "trio") if importlib.util.find_spec(name)]
 
 
 @pytest.mark.asyncio
@@ -98,7 +97,7 @@ async def test_in_a_loop(rivven_broker):
     assert len(rivven_broker.records("orders")) == 2
 
 
-@pytest.fixture(params=BACKENDS)
+@pytest.fixture(params=["asyncio", "trio"])
 def anyio_backend(request):
     return request.param
 
@@ -112,10 +111,10 @@ async def test_in_either_loop(rivven_broker, anyio_backend):
         assert fault.met == 1
     assert [one.value for one in rivven_broker.records("orders")] == [anyio_backend.encode()]
 """
-"""Plugins for asynchronous tests find a fixture like any other; trio runs them too where it is installed."""
+"""Plugins for asynchronous tests find a fixture like any other."""
 
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "testing.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 
 
 def test_the_manual(tmp_path: Path) -> None:
@@ -135,13 +134,38 @@ def test_a_project_tests_asynchronously_with_it(tmp_path: Path) -> None:
     run_tests(tmp_path, {"test_shop.py": ASYNCHRONOUS}, "0")
 
 
-def run_tests(tmp_path: Path, files: dict[str, str], workers: str) -> None:
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("source", ["wheel", "repository"])
+def test_a_project_installs_it_into_an_empty_environment(tmp_path: Path, source: str) -> None:
+    """The fixture and the client's examples, with nothing of the checkout on the path."""
+    if source == "repository" and not (ROOT / ".git").exists():
+        pytest.skip("this is no clone")
+    pip = [sys.executable, "-m", "pip", "--quiet"]
+    wanted = f"git+file://{ROOT}"
+    if source == "wheel":
+        subprocess.run([*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", tmp_path, ROOT], check=True)
+        [wanted] = tmp_path.glob("*.whl")
+    venv.create(tmp_path / "venv", symlinks=True)
+    python, pins = str(tmp_path / "venv/bin/python"), tmp_path / "pins.txt"
+    pins.write_text("\n".join(re.findall(r"(?m)^\S+==[^\\]+", (ROOT / "requirements-dev.lock").read_text())))
+    packages = [wanted, "pytest-xdist", "pytest-asyncio", "aiokafka", "kafka-python", "trio"]
+    subprocess.run([*pip, "--python", python, "install", "--no-compile", "-c", pins, *packages], check=True)
+    project = tmp_path / "project"
+    shutil.copytree(ROOT / "examples", project / "examples")
+    examples = Path(__file__).with_name("test_examples.py").read_text()
+    examples = examples.replace("from tests.architecture.source import ROOT", "ROOT = Path(__file__).parent")
+    files = {"test_shop.py": PROJECT, "test_loops.py": ASYNCHRONOUS, "test_examples.py": examples}
+    run_tests(project, files, "0", python)
+
+
+def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str = sys.executable) -> None:
     """These tests as a project's own, and nothing of the brokers is left."""
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "tmp").mkdir()
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-n", workers, "-p", "no:cacheprovider", "."],
+        [python, "-m", "pytest", "-q", "-n", workers, "-p", "no:cacheprovider", "."],
         cwd=tmp_path,
         env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp")},
         capture_output=True,
