@@ -32,7 +32,7 @@ _IPV6_SITE_BITS = 64
 
 
 def peer_of(host: str) -> str:
-    """What connections are counted by: the IPv4 address, or the /64 of an IPv6 address."""
+    """The key for counting connections: the IPv4 address, or the /64 of an IPv6 address."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -45,7 +45,7 @@ def peer_of(host: str) -> str:
 
 
 class Stranger(Protocol):
-    """A connection that has not logged in yet, or had not when it came."""
+    """A connection that was not authenticated when it was accepted. It may have logged in since."""
 
     opened_at: float
 
@@ -82,7 +82,7 @@ class Admission:
         self._per_peer: dict[str, int] = {}
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._held: dict[str, int] = {}
-        # Each in the order of arrival; who has logged in since is dropped when met.
+        # These are in order of arrival. Connections that have logged in are removed lazily.
         self._strangers: dict[Stranger, None] = {}
         self._strangers_of: dict[str, dict[Stranger, None]] = {}
 
@@ -116,12 +116,12 @@ class Admission:
         self._open -= 1
 
     def entered(self, stranger: Stranger, host: str) -> None:
-        """An admitted connection begins; `left` must follow."""
+        """Register an admitted connection. The caller must call `left` later."""
         self._strangers[stranger] = None
         self._strangers_of.setdefault(peer_of(host), {})[stranger] = None
 
     def left(self, stranger: Stranger, host: str) -> None:
-        """A connection that `entered` is over."""
+        """Unregister a connection that was passed to `entered`."""
         self._strangers.pop(stranger, None)
         peer = peer_of(host)
         of_peer = self._strangers_of.get(peer, {})
@@ -130,7 +130,7 @@ class Admission:
             self._strangers_of.pop(peer, None)
 
     def make_room(self, host: str, now: float) -> bool:
-        """After a refusal of `admit`: whether a connection that never logged in has given way."""
+        """After `admit` refused, try to close an unauthenticated connection. True if one was closed."""
         full = self._open >= self._max
         candidates = self._strangers if full else self._strangers_of.get(peer_of(host), {})
         while candidates:
@@ -162,8 +162,8 @@ class Admission:
         )
 
     def hold_failure(self, host: str) -> bool:
-        """Count a failure whose answer is held back; False when the address has as many as it may, and this
-        connection must close without the wait. After True, `failure_answered` must follow."""
+        """Count a delayed failure response. After True, the caller must call `failure_answered`. False means
+        that the address is at its limit, and the connection must close without the delay."""
         peer = peer_of(host)
         held = self._held.get(peer, 0)
         if held >= FAILURES_HELD_PER_PEER_MAX:
@@ -172,7 +172,7 @@ class Admission:
         return True
 
     def failure_answered(self, host: str) -> None:
-        """A failure that was held has been answered, or its peer has gone."""
+        """Record that a delayed failure was answered, or that its peer disconnected."""
         peer = peer_of(host)
         if self._held[peer] == 1:
             del self._held[peer]

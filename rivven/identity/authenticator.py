@@ -1,7 +1,7 @@
-"""The authentication seam: one conversation of one connection, token by token.
+"""The interface of authentication mechanisms, which exchange tokens with one connection.
 
-A mechanism implements `Authenticator`; the listener's names choose its factory (see `sources`). What an
-authenticator needs to know about users it asks of `Credentials`. Nothing here touches sockets or logs.
+A mechanism implements `Authenticator`, and a listener selects its factory by name (see `sources`). An
+authenticator looks up users through `Credentials`. Nothing here uses sockets or writes logs.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Challenge:
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """What an identity was proved with, as far as a later revocation must recognise it. Never a secret.
+    """Identifies the credential of a login, so that a revocation can find it. It holds no secret.
 
     `kind` is one of password, token, jwt, certificate, none. `id` is the user's name, the token's id, the
     JWT's ``jti`` or the certificate's SHA-256 fingerprint in hex; `version` rises when a stored credential is
@@ -59,9 +59,9 @@ certificate says who it is."""
 class Authenticated:
     """The peer is `principal`; `token` is the last message to it.
 
-    `expires_at_ms` (wall clock) is when the identity ends, None when it does not end by itself. `groups` are
-    the names of groups that the credential itself vouches for. `scope` is a ceiling on what the principal may
-    do (entries as `rights` reads them), None without one.
+    `expires_at_ms` (wall clock) is when the identity expires, or None if it never does. `groups` are the
+    names of groups that the credential itself vouches for. `scope` is a ceiling on what the principal may do
+    (entries as `rights` reads them), None without one.
     """
 
     principal: Principal
@@ -74,10 +74,10 @@ class Authenticated:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The peer is refused. `reason` is precise and for the operator only; peers get one text for all.
+    """The login is refused. `reason` is for the operator only; all peers get the same text.
 
-    `text` is that one text where a mechanism has its own. `reported` says that a challenge's `failure` told
-    the operator before.
+    `text` replaces that text if a mechanism has its own. `reported` means that the operator has already seen
+    the reason as the `failure` of a challenge.
     """
 
     reason: str
@@ -94,7 +94,7 @@ Step = Challenge | Authenticated | Rejected
 class Deferred:
     """The step needs a thread or the network: await `outcome()` and give the result to the conversation.
 
-    Only for work that is bounded in number and time by whoever offers it.
+    The code that returns it must limit the number and the duration of such steps.
     """
 
     outcome: Callable[[], Awaitable[Step]] = field(repr=False)
@@ -110,7 +110,7 @@ class AuthContext:
 
 
 class Credentials(Protocol):
-    """What is stored about users, as mechanisms may ask for it."""
+    """The stored user data that mechanisms may read."""
 
     def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
         """The user's verifier, None when there is no such user or no such credential of it."""
@@ -121,7 +121,7 @@ class Credentials(Protocol):
         ...
 
     def identity(self, user: str) -> Authenticated | None:
-        """Who the user is as of now, with its groups and its credential; None unless it may log in."""
+        """The user's current identity, with groups and credential; None if it may not log in."""
         ...
 
 

@@ -15,7 +15,7 @@ OWN_PREFIX = "rvn_"
 
 
 class BearerAuthentication:
-    """One judgement about a bearer token, by the store of API tokens and the verifier of JWTs there are."""
+    """Verifies a bearer token with the API token store or the JWT verifier, where they exist."""
 
     def __init__(self, tokens: TokenAuthentication | None = None, jwts: JwtVerifier | None = None) -> None:
         self.tokens = tokens

@@ -1,4 +1,4 @@
-"""The first credential: made when a data directory has none, shown once, stored only as verifiers.
+"""Creates the first user of a data directory. Its password is shown once; only verifiers are stored.
 
 Nobody can log in to create the first user, so it is made here: by the first start in development, by
 ``rivven server init`` elsewhere. What it returns must be submitted to the metadata by the caller, AFTER the

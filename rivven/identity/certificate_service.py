@@ -1,4 +1,4 @@
-"""Client certificates of one broker: the mapping, the deny-list and its file, and who hears of a change.
+"""Manages a broker's client certificate mapping and deny-list, and announces their changes.
 
 Built only when some listener asks for certificates.
 """
@@ -34,8 +34,8 @@ _log = logging.getLogger("rivven.auth")
 
 
 class NamedByCertificate:
-    """The local names where no Kafka listener takes passwords or tokens: super users are then named as
-    certificates name them, or there could be none. Implements `LocalNames`."""
+    """Implements `LocalNames` when no Kafka listener accepts passwords or tokens. A certificate may then name
+    a super user, because otherwise there could be none."""
 
     def __init__(self, local: LocalNames) -> None:
         self._local = local
@@ -89,11 +89,11 @@ class ClientCertificates:
         return [] if self._file is None else [self._file.path]
 
     def revoked(self, credential: Credential) -> str | None:
-        """Why a certificate, and what was made with it, no longer counts; None while it does."""
+        """Why a certificate, and anything created with it, is revoked; None if it is not."""
         return self._denied.reason(credential) or self._metadata.image.of(Revocations).reason(credential)
 
     def _reload(self) -> None:
-        """Take over the changed file; what was refused stays refused while it cannot be read."""
+        """Load the changed file. If it cannot be read, the previous denials stay in force."""
         assert self._file is not None
         try:
             self._denied = self._fixed | _read(self._file)
@@ -132,7 +132,7 @@ def fixed_denials(config: Config) -> DeniedCertificates:
 
 
 def denied_file(config: Config, metrics: Metrics) -> FollowedFile | None:
-    """The file with more of them, if there is one."""
+    """The file that lists further denied certificates, if there is one."""
     path = config.auth.mtls.denied_file
     return None if path is None else FollowedFile(DENIED_FILE, path, FILE_BYTES_MAX, "`# nobody`", metrics)
 

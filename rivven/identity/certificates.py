@@ -1,4 +1,4 @@
-"""Client certificates as credentials: who the owner is, until when, and whether it was revoked (mTLS).
+"""Authenticates client certificates (mTLS): finds the owner and checks expiry and revocation.
 
 The TLS library has verified chain, dates, purpose and the proof of the private key before anything comes here
 (RFC 5280, RFC 8446 4.4.2). It must not read files or touch sockets.
@@ -38,7 +38,7 @@ class ClientCertificate(Struct, frozen=True):
 
     @property
     def credential(self) -> Credential:
-        """What revocations recognise it by."""
+        """The credential that revocations are matched against."""
         return Credential(
             kind="certificate",
             id=self.fingerprint,
@@ -79,10 +79,9 @@ def read_certificate(der: bytes) -> ClientCertificate:
 
 
 class CertificateAuthentication:
-    """What a verified client certificate means here: a principal, or a reason to refuse it.
+    """Maps a verified client certificate to a principal, or refuses it.
 
-    `names` judges names from outside; `revoked(credential)` tells why a certificate no longer counts, None
-    while it does.
+    `names` checks external names. `revoked(credential)` returns why a certificate is revoked, or None.
     """
 
     def __init__(
@@ -98,7 +97,7 @@ class CertificateAuthentication:
         self._revoked = revoked
 
     def verify(self, der: bytes, now_ms: int) -> Authenticated | Rejected:
-        """Who shows this certificate, until its end."""
+        """Authenticate the certificate's owner until the certificate expires."""
         certificate = self.check(der, now_ms)
         if isinstance(certificate, Rejected):
             return certificate
@@ -115,7 +114,7 @@ class CertificateAuthentication:
         )
 
     def check(self, der: bytes, now_ms: int) -> ClientCertificate | Rejected:
-        """The certificate itself, whoever it names: readable, not ended, not revoked."""
+        """Check that the certificate is readable, not expired and not revoked. Its names are ignored."""
         try:
             certificate = read_certificate(der)
         except MalformedCertificate as error:
@@ -128,7 +127,7 @@ class CertificateAuthentication:
     def peer(
         self, chain: Sequence[bytes], trust: Callable[[], ClientTrust], now_ms: Callable[[], int]
     ) -> PeerChain:
-        """A connection's chain (DER, the client's own certificate first), to be judged again and again."""
+        """Keep a connection's chain (DER, the client's certificate first) for repeated checks."""
         return PeerChain(chain, trust, now_ms)
 
     def name_of(self, certificate: ClientCertificate) -> Mapped | Unmapped:
@@ -137,7 +136,7 @@ class CertificateAuthentication:
         return mapped if isinstance(mapped, Unmapped) else Mapped(self._prefix + mapped.name, mapped.by)
 
     def still_valid(self, subject: Subject, credential: Credential) -> str | None:
-        """A `sessions.Validator`: certificates that were revoked, names that became somebody else's."""
+        """A `sessions.Validator` that detects revoked certificates and names that now conflict."""
         if credential.kind != "certificate":
             return None
         reason = self._revoked(credential)

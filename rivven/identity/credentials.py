@@ -1,4 +1,4 @@
-"""Decoys: what an unknown user is asked to prove, so that it looks like a known one.
+"""Makes decoy challenges, so that an unknown user looks like a known one.
 
 An unknown, disabled or wrong-mechanism user gets a challenge with a salt derived from its name by a secret
 key (the same at every try and after every restart) and a salt length and iteration count out of a fixed table
@@ -42,7 +42,7 @@ SHAPES_MAX = 16
 
 
 class Decoys:
-    """Verifiers nobody has the password of. `key` is the secret `scram-decoy`."""
+    """Verifiers that no known password matches. `key` is the secret `scram-decoy`."""
 
     def __init__(self, key: bytes, shapes: Sequence[Shape] = DEFAULT_SHAPES) -> None:
         if not 0 < len(shapes) <= SHAPES_MAX:
@@ -51,15 +51,15 @@ class Decoys:
         self._shapes = tuple(shapes)
 
     def rekey(self, key: bytes) -> None:
-        """Answer from another key from now on: every unknown user gets another challenge."""
+        """Switch to a new key. This changes the challenge of every unknown user."""
         self._key = key
 
     def verifier(self, user: str, mechanism: ScramMechanism, like: Shape | None = None) -> ScramVerifier:
         """A verifier no password satisfies. Its keys are a hash of the name, not of any password.
 
-        The shape is `like`, for a user that has a verifier of the other mechanism only: unknown users show
-        one shape in both. Else the one whose keyed hash with the name is greatest: a shape that comes or goes
-        changes the decoys that use it and no others.
+        `like` sets the shape for a user that only has a verifier of the other mechanism, because unknown
+        users show the same shape in both. Otherwise the shape with the greatest keyed hash for the name is
+        used, so adding or removing a shape changes only the decoys that use it.
         """
         name = user.encode("utf-8", errors="surrogatepass")
         shape = max(self._shapes, key=lambda shape: self._derive(b"shape %d %d" % shape, name, 8))
@@ -74,7 +74,7 @@ class Decoys:
         )
 
     def password(self, user: str, argon2: Sequence[Argon2Shape]) -> PasswordVerifier:
-        """A check that no password passes and that costs what one of a known user would.
+        """A check that no password passes and that costs as much as that of a known user.
 
         `argon2` are the costs of the Argon2id hashes that users here have: some decoys then cost the same.
         """

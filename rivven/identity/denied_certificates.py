@@ -31,7 +31,7 @@ class DeniedEntryError(ValueError):
 
 
 def normal_serial(text: str) -> str:
-    """A serial number in hex as certificates' are compared: lower case, no colons, no leading zeros."""
+    """A hex serial number in canonical form: lower case, no colons, no leading zeros."""
     return text.replace(":", "").lower().lstrip("0") or "0"
 
 
@@ -44,8 +44,6 @@ def normal_fingerprint(text: str) -> str:
 
 
 class DeniedCertificates(Struct, frozen=True):
-    """The list, parsed."""
-
     fingerprints: frozenset[str] = frozenset()
     serials: frozenset[tuple[str, str]] = frozenset()
     """(serial, issuer); the issuer is empty where any is meant."""

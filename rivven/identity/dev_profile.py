@@ -32,7 +32,7 @@ _ADDRESS_KEY = "bootstrap.servers"
 
 def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: str, ca_path: Path) -> None:
     """Write both files. `bootstrap_servers` is ``host:port``. Raises OSError, or ValueError for a path that
-    cannot stand in such a file."""
+    cannot be written in such a file."""
     authority = str(ca_path.resolve())
     if not authority.isprintable():
         raise ValueError(f"the path {authority!r} cannot be written into a client file")
@@ -58,8 +58,8 @@ def write_client_files(directory: Path, admin: FirstAdmin, bootstrap_servers: st
 
 
 def write_admin_file(directory: Path, url: str) -> None:
-    """Say where the Admin API of this start is; without one (an empty `url`) nothing is said. Raises OSError
-    or PrivateFileError."""
+    """Record the current URL of the Admin API. An empty `url` means that there is none to record. Raises
+    OSError or PrivateFileError."""
     path = directory / ADMIN_FILE
     if url:
         write_private(path, _lines([("admin.url", url)]).encode())
@@ -68,8 +68,8 @@ def write_admin_file(directory: Path, url: str) -> None:
 
 
 def update_address(directory: Path, bootstrap_servers: str) -> None:
-    """Put the address of this start into the files that exist, and the authority's place if the directory
-    was moved or copied; everything else in them stays.
+    """Update the server's address in the existing files, and the CA's path if the directory was moved or
+    copied. Everything else in them is kept.
 
     Raises OSError or PrivateFileError.
     """
@@ -119,7 +119,7 @@ def first_start_lines(
 
 
 def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
-    """What every later start shows: where it is, and where its password can be found."""
+    """The lines that later starts show: the server's address and where to find the password."""
     client = _shown(directory / CLIENT_FILE)
     return [f"Development server on {bootstrap_servers} (SASL_SSL, {MECHANISM}); its login is in {client}."]
 

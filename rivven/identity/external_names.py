@@ -25,18 +25,18 @@ RESERVED = frozenset({"*", ANONYMOUS.name})
 
 
 class LocalNames(Protocol):
-    """The names that are ours."""
+    """The names of local users, super users and groups."""
 
     def is_user(self, name: str) -> bool:
-        """Whether a local user is called so, enabled or not."""
+        """Whether a local user has this name, enabled or not."""
         ...
 
     def is_super_user(self, name: str) -> bool:
-        """Whether `authorization.super_users` names a principal of any type so."""
+        """Whether `authorization.super_users` has a principal of any type with this name."""
         ...
 
     def is_group(self, name: str) -> bool:
-        """Whether a local user belongs to a group called so."""
+        """Whether a local user belongs to a group with this name."""
         ...
 
 
@@ -57,7 +57,7 @@ class OwnNames(Struct, frozen=True):
 
 
 class ExternalNames(Struct, frozen=True):
-    """The one judgement about names from outside, for every external source."""
+    """Checks the names from all external sources by the same rules."""
 
     local: LocalNames
 

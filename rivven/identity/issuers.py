@@ -1,7 +1,7 @@
-"""The identity providers trusted now, and whether an identity one of them vouched for still stands. Pure.
+"""Holds the trusted identity providers, and checks whether their identities are still valid.
 
-Belongs to the event loop. Whoever reads the configuration calls `replace`; whoever keeps something that
-depends on the issuers registers in `on_change`. It must not fetch, and knows no keys.
+It runs on the event loop. The configuration loader calls `replace`, and code that depends on the issuers
+registers in `on_change`. It does no I/O and holds no keys.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from rivven.identity.authenticator import Credential
 
 
 class TrustedIssuer(Struct, frozen=True):
-    """What is demanded of an issuer's tokens and what its names become; the keys of `auth.oidc.issuers`."""
+    """An entry of `auth.oidc.issuers`: the requirements for its tokens and the mapping of its names."""
 
     issuer: str
     audiences: frozenset[str]
@@ -44,7 +44,7 @@ class Issuers:
         self._trusted: dict[str, tuple[TrustedIssuer, int]] = {}
 
     def replace(self, trusted: Sequence[TrustedIssuer]) -> None:
-        """Trust these and no others from now on; tells `on_change` if that is a change."""
+        """Replace the trusted issuers, and notify `on_change` if they differ."""
         before = self._trusted
         if [issuer for issuer, _ in before.values()] == list(trusted):
             return
@@ -74,7 +74,7 @@ class Issuers:
         ]
 
     def problem_of(self, credential: Credential) -> str | None:
-        """Why an identity proved by this credential no longer stands; None when it does or is no JWT's."""
+        """Why this credential's identity is no longer valid; None if it is valid or is not from a JWT."""
         if credential.kind != "jwt":
             return None
         found = self._trusted.get(credential.issuer)
@@ -83,5 +83,5 @@ class Issuers:
         return self.distrusted(credential.issuer)
 
     def distrusted(self, issuer: str) -> str | None:
-        """Why what an issuer once vouched for no longer counts, its settings apart; None if it does."""
+        """Why an issuer's credential is no longer trusted, ignoring changed settings; else None."""
         return None if issuer in self._trusted else f"the issuer {issuer} is no longer trusted"

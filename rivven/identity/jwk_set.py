@@ -1,4 +1,4 @@
-"""The keys an issuer publishes (RFC 7517), as what a token may be verified with. Pure: bytes in, keys out.
+"""Parses the keys that an issuer publishes (RFC 7517) for verifying its tokens. It does no I/O.
 
 A key decides which algorithms it may verify (its `alg`, else its type and curve); the token only picks among
 keys by `kid`. Secret keys (`oct`) are never taken, so no signature can be made with what is public.
@@ -132,7 +132,7 @@ def _key(jwk: Any) -> VerificationKey:
     algorithms = possible if pinned is None else tuple(name for name in possible if name == pinned)
     if not algorithms:
         raise UnusableKeySet(f"alg {shown(pinned)} does not go with type {kind} {curve}".rstrip())
-    # Only the public members: what an issuer published by mistake must not be held here.
+    # Keep only the public members, in case the issuer published private ones by mistake.
     public = {name: jwk[name] for name in ("kty", "crv", "n", "e", "x", "y") if name in jwk}
     return VerificationKey(kid, {name: _verifier(public, name) for name in algorithms})
 

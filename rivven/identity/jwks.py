@@ -1,10 +1,10 @@
-"""The keys of all trusted issuers, fetched in the background and kept. A driver.
+"""Fetches the keys of all trusted issuers in the background and caches them.
 
     start, every refresh_s    fetch; a failure keeps the last good set and is tried again soon
     a login with unknown kid  joins the issuer's next fetch, at most one per REFETCH_SECONDS_MIN
 
-Strangers can name any kid, so what they cause is bounded: fetches by their interval, waiting logins by number
-(per issuer and per address) and time, and a kid that a fetch has just not found is refused without another.
+An unauthenticated peer can name any kid, so fetches have a minimum interval, and waiting logins are limited
+in number (per issuer and address) and time. A kid that was just not found is refused without a new fetch.
 """
 
 from __future__ import annotations
@@ -72,11 +72,10 @@ class IssuerKeys:
         self._unknown: OrderedDict[str, float] = OrderedDict()
 
     def find(self, kid: str | None, algorithm: str) -> VerificationKey | None:
-        """See `SigningKeys.find`."""
         return self._keys.choose(kid, algorithm)
 
     async def keep_fresh(self) -> None:
-        """Fetch now and then, until cancelled."""
+        """Fetch the keys periodically until cancelled."""
         while True:
             await asyncio.shield(self._next_fetch())
             failures = min(self.failures, 8)  # 2^8 is past every maximum; keeps the number small
@@ -189,7 +188,6 @@ class Jwks:
                 self._issuers[issuer] = (keys, task)
 
     def find(self, issuer: str, kid: str | None, algorithm: str) -> VerificationKey | None:
-        """See `SigningKeys.find`."""
         found = self._issuers.get(issuer)
         if found is None:
             raise KeyRefused(f"the keys of {issuer} are not followed")
@@ -198,7 +196,6 @@ class Jwks:
     def wait(
         self, issuer: str, kid: str | None, host: str, resume: Callable[[int], Step]
     ) -> Deferred | Rejected:
-        """See `SigningKeys.wait`."""
         keys = self._issuers[issuer][0]
         refusal = keys.refusal(kid, host)
         if refusal is not None:

@@ -1,4 +1,4 @@
-"""What the header and the claims of a token must say before its signature is worth a look. Pure.
+"""Checks the header and the claims of a token before its signature is verified. It does no I/O.
 
 RFC 7519 4.1 (registered claims), RFC 7515 4.1 (header), RFC 8725 (best practices), RFC 9068 (access tokens).
 Every refusal names the header or claim; it is for the operator, never for the peer.
@@ -35,7 +35,7 @@ class SignatureHeader:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a token is about, names without prefixes; times in wall clock ms."""
+    """A token's subject. Names have no prefixes, and times are wall-clock milliseconds."""
 
     name: str
     groups: tuple[str, ...]
@@ -62,7 +62,7 @@ def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeade
 
 
 def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> Identity:
-    """Who the token is about, if it is for us and for now. Raises ClaimRefused."""
+    """The token's identity, if it is meant for this broker and valid now. Raises ClaimRefused."""
     _check_audience(claims.get("aud"), issuer)
     expires_at_ms, issued_at_ms = _check_times(claims, issuer.clock_skew_ms, now_ms)
     if "cnf" in claims:  # RFC 7800: a token for the holder of a key, worthless without proof of it
@@ -96,13 +96,13 @@ def _check_times(claims: dict[str, Any], skew_ms: int, now_ms: int) -> tuple[int
         start_ms = _time(claims, name)
         if start_ms is not None and start_ms > now_ms + skew_ms:
             raise ClaimRefused(f"{name}: {(start_ms - now_ms) // 1000} s in the future")
-    # The skew forgives a login that comes late by our clock; a session that began in time ends in time.
+    # The clock skew only helps a late login. A session that began in time ends at the token's expiry.
     ends_at_ms = expires_at_ms if expires_at_ms > now_ms else expires_at_ms + skew_ms
     return ends_at_ms, _time(claims, "iat")
 
 
 def _time(claims: dict[str, Any], name: str) -> int | None:
-    """A NumericDate in ms. Bounds keep it a time: year 0 to 9999."""
+    """A NumericDate in milliseconds, limited to the years 0 to 9999."""
     value = claims.get(name)
     if value is None and name not in claims:
         return None
@@ -141,9 +141,9 @@ def _groups(claims: dict[str, Any], path: str | None) -> tuple[str, ...]:
 
 
 def _check_all_there(claims: dict[str, Any], path: str) -> None:
-    """Raises ClaimRefused where the groups are elsewhere: somebody taken for one in no group would escape
-    every rule that denies a group something. OpenID Connect Core 5.6.2 names such claims; Entra ID, which
-    leaves the groups out where there are more than 200, says so in this way or with `hasgroups`."""
+    """Raises ClaimRefused if the groups are held outside the token, because the user would escape all deny
+    rules for groups. OpenID Connect Core 5.6.2 defines such claims. Entra ID omits the groups when there are
+    more than 200, and signals that in this way or with `hasgroups`."""
     name = path.removeprefix("/").partition("/")[0] if path.startswith("/") else path
     elsewhere = claims.get("_claim_names", {})
     left_out = not isinstance(elsewhere, dict) or name in elsewhere

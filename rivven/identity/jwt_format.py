@@ -1,8 +1,8 @@
-"""The compact form of a signed JWT taken apart (RFC 7515 3.1, RFC 7519). Pure; nothing is verified here.
+"""Parses the compact form of a signed JWT (RFC 7515 3.1, RFC 7519).
 
     base64url(header JSON) . base64url(claims JSON) . base64url(signature)
 
-It must not judge: what comes out of here is what a stranger wrote.
+Nothing is verified here, so the result is untrusted input.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def parse_jwt(text: str) -> UnverifiedJwt:
 
 
 def shown(value: object) -> str:
-    """A stranger's value for a reason: quoted, escaped, cut."""
+    """Quote, escape and truncate an untrusted value for an error message."""
     text = ascii(value)
     return text if len(text) <= SHOWN_MAX else text[:SHOWN_MAX] + "..."
 
@@ -65,8 +65,8 @@ def _decoded(part: str) -> bytes:
 
 
 def strict_object(data: bytes, what: str) -> dict[str, Any]:
-    """A JSON object without repeated names (RFC 7515 4: readers that differ in which one counts could be
-    played off against each other) and without numbers JSON does not have. Raises MalformedJwt."""
+    """Parse a JSON object. Raises MalformedJwt for numbers that JSON does not allow and for repeated names,
+    because an attacker could exploit parsers that choose different values (RFC 7515 4)."""
     try:
         found = json.loads(data.decode("utf-8"), object_pairs_hook=_unique, parse_constant=_no_constant)
     except MalformedJwt as error:

@@ -1,9 +1,9 @@
-"""JWTs of identity providers as credentials: one answer for a token, precise inside and silent outside. Pure.
+"""Verifies JWTs of identity providers, without I/O. Only the operator sees why a token is refused.
 
     parts -> issuer by exact `iss` -> header -> claims -> key by `kid` -> signature -> revoked? -> names
 
-The order puts what is cheap first; nothing is believed before the signature has been verified. A key that is
-not there yet is waited for by `SigningKeys`, bounded in number and time. RFC 7519, RFC 8725, KIP-768.
+Cheap checks come first, but nothing is trusted before the signature has been verified. `SigningKeys` waits
+for a missing key, and limits the number and duration of waits. See RFC 7519, RFC 8725, KIP-768.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class SigningKeys(Protocol):
     def wait(
         self, issuer: str, kid: str | None, host: str, resume: Callable[[int], Step]
     ) -> Deferred | Rejected:
-        """Join the issuer's next fetch of keys, then go on with `resume(now_ms)`; or why not."""
+        """Wait for the issuer's next key fetch and call `resume(now_ms)`, or return why that is refused."""
         ...
 
 
@@ -103,7 +103,7 @@ class JwtVerifier:
         return waiting if isinstance(waiting, Deferred) else finish(waiting)
 
     def _verdict(self, identity: Identity, issuer: TrustedIssuer, revision: int) -> Verdict:
-        """What the claims of a token mean that its issuer has signed."""
+        """Decide on the claims of a token whose signature has been verified."""
         credential = Credential(
             kind="jwt",
             id=identity.token_id,

@@ -3,8 +3,8 @@
     client: gs2-header ^A auth=Bearer TOKEN ^A key=value ^A ... ^A        (^A is the byte 1)
     server: empty (welcome), or {"status":"invalid_token"} and, after the client's ^A, the refusal
 
-Whose token it is and whether it is good is `bearer`'s. Every refused token gets the same answer; why goes to
-the operator with the first one, as many clients hang up instead of acknowledging.
+`bearer` verifies the token. Every refused token gets the same answer. The reason is reported to the operator
+with the first answer, because many clients disconnect instead of acknowledging it.
 """
 
 from __future__ import annotations

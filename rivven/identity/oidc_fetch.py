@@ -1,8 +1,8 @@
-"""Fetching an issuer's keys: discovery document, then key set. A driver; it judges nothing but the transport.
+"""Fetches an issuer's discovery document and then its key set. It checks only the transport.
 
-Whoever can change what is fetched here can log in as anybody. So: HTTPS with verification, no redirects, no
-proxies of the environment, no compression, a hard limit of time over everything and of bytes per document,
-and the discovery document must be the issuer's own (OpenID Connect Discovery 4.3, RFC 8414 3.3).
+An attacker who can change these documents can log in as anybody. The fetch therefore uses verified HTTPS,
+without redirects, environment proxies or compression, and limits the total time and each document's size. The
+discovery document must be the issuer's own (OpenID Connect Discovery 4.3, RFC 8414 3.3).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FETCH_SECONDS_MAX = 5.0
 
 
 class FetchFailed(Exception):
-    """The keys cannot be had; the message says why in one line, with the URL."""
+    """The keys could not be fetched. The message gives the URL and the reason in one line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +59,8 @@ async def fetch_keys(source: KeySource, seconds_max: float = FETCH_SECONDS_MAX) 
 
 
 def _client(source: KeySource, seconds_max: float) -> httpx.AsyncClient:
-    """Made anew for each fetch, on a thread: the authorities are read as they are now, and httpx and the
-    system's authorities take their time to load."""
+    """Each fetch builds a new client, so that it uses the current CAs. This runs on a thread, because httpx
+    and the system's CAs are slow to load."""
     import httpx
 
     try:

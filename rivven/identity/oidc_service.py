@@ -1,6 +1,5 @@
-"""Building trust in identity providers: issuers of the configuration and of a file that is followed, their
-keys, and the end of sessions whose issuer is gone. A driver; it judges no token.
-"""
+"""Loads the trusted issuers from the configuration and a watched file, keeps their keys, and ends the
+sessions of removed issuers. It does not verify tokens."""
 
 from __future__ import annotations
 
@@ -46,7 +45,7 @@ _log = logging.getLogger("rivven.oidc")
 class Oidc:
     """The identity providers of one broker. Belongs to the event loop.
 
-    `revoked` says why a single token is revoked; `roles` hears which groups have which roles.
+    `revoked` says why a single token is revoked; `roles` receives the roles of the groups.
     """
 
     def __init__(
@@ -72,7 +71,7 @@ class Oidc:
         self.verifier = JwtVerifier(self.issuers, self._jwks, names, revoked)
 
     def start(self, sessions: Sessions) -> None:
-        """Trust what is configured and follow its file; from now on a change ends the sessions it must end.
+        """Trust the configured issuers and watch their file. Later changes end the affected sessions.
 
         Raises StartFailed.
         """
@@ -88,19 +87,19 @@ class Oidc:
             self._tasks.spawn(watched.run(), "follow the file of issuers")
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
-        """Why a session that a JWT began must end: its issuer is gone or set up differently, the token is
-        revoked, or its names have become ours meanwhile."""
+        """Why a JWT session must end: its issuer was removed or reconfigured, the token was revoked, or its
+        names now conflict with local ones."""
         if credential.kind != "jwt":
             return None
         problem = self.issuers.problem_of(credential) or self._revoked(credential)
         return problem or self._names.problem(subject.principal.name, subject.groups)
 
     def origin_problem(self, credential: Credential) -> str | None:
-        """Why an API token made with this JWT must not count: its issuer is gone, or the JWT is revoked."""
+        """Why an API token made with this JWT is invalid: the issuer was removed or the JWT revoked."""
         return self.issuers.distrusted(credential.issuer) or self._revoked(credential)
 
     def _bind_roles(self) -> None:
-        """Let groups have their roles; a role that there is not (yet) gives nothing, which is said."""
+        """Give groups their roles. A role that does not exist is reported and grants nothing."""
         self._roles.replace_issuer_bindings(
             tuple(
                 RoleBinding(role, f"Group:{group}", "issuer", issuer)
@@ -127,7 +126,7 @@ class Oidc:
             _log.info("%s: taken over, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
 
     def _trust(self, configured: list[OidcIssuerConfig], content: bytes) -> None:
-        """These issuers, and no others; `content` is the file that some of them are from."""
+        """Replace the trusted issuers. `content` is the file that some of them come from."""
         self._jwks.follow([key_source(issuer, self._config.insecure) for issuer in configured])
         self.issuers.replace([trusted_issuer(issuer) for issuer in configured])
         if self._file is not None:
@@ -157,7 +156,7 @@ def first_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcI
 
 
 def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
-    """Those of the configuration and of the file, if they can be trusted together. Raises ConfigError."""
+    """The issuers of the configuration and of the file, checked together. Raises ConfigError."""
     configured, content = list(config.auth.oidc.issuers), b""
     if file is not None:
         _check_writers(file.path)
@@ -173,7 +172,7 @@ def _configured(config: Config, file: FollowedFile | None) -> tuple[list[OidcIss
 
 
 def _check_writers(path: Path) -> None:
-    """Whoever can write the file says who may log in. Raises ConfigError when everybody can."""
+    """Raises ConfigError if everybody can write the file, because it controls who may log in."""
     try:
         mode = path.stat().st_mode
     except OSError as error:
@@ -193,7 +192,7 @@ def _require_extra() -> None:
 
 
 def trusted_issuer(settings: OidcIssuerConfig) -> TrustedIssuer:
-    """The settings as the verifier wants them."""
+    """Convert an issuer's settings to the form that the verifier uses."""
     return TrustedIssuer(
         issuer=settings.issuer,
         audiences=frozenset(settings.audiences),
@@ -209,7 +208,6 @@ def trusted_issuer(settings: OidcIssuerConfig) -> TrustedIssuer:
 
 
 def key_source(settings: OidcIssuerConfig, insecure: bool) -> KeySource:
-    """Where the issuer's keys are."""
     return KeySource(
         issuer=settings.issuer,
         url=settings.document_url,
@@ -231,7 +229,7 @@ def start_oidc(
     metrics: Metrics,
     roles: RoleDirectory,
 ) -> None:
-    """Trust the configured identity providers; bearer tokens of theirs are logins from now on.
+    """Start accepting bearer tokens of the configured identity providers.
 
     Raises StartFailed.
     """

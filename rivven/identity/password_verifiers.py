@@ -1,4 +1,4 @@
-"""Checking a password that arrives in the clear against what is stored of it. Slow on purpose.
+"""Checks a cleartext password against its stored verifier. This is slow on purpose.
 
 `check` costs between 5 ms and a second of a processor and 64 MiB of memory for Argon2id: call it on a thread
 of `verification`, never on the event loop. Nothing here looks up users or remembers passwords.
@@ -40,12 +40,11 @@ class PasswordVerifier(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ScramPassword:
-    """A password against the verifier that SCRAM uses: one PBKDF2 with the verifier's iterations."""
+    """Checks a password against a SCRAM verifier, with one PBKDF2 run at the verifier's iterations."""
 
     verifier: ScramVerifier
 
     def check(self, password: str) -> bool:
-        """See `PasswordVerifier`."""
         known = self.verifier
         derived = derive_verifier(known.mechanism, password, known.salt, known.iterations)
         return hmac.compare_digest(derived.stored_key, known.stored_key)
@@ -66,7 +65,7 @@ class Argon2Shape(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Argon2Password:
-    """A password against an Argon2id hash in PHC form. Raises ValueError for a text that is not one."""
+    """Checks a password against an Argon2id hash in PHC form. Raises ValueError for any other text."""
 
     phc: str = field(repr=False)
 
@@ -88,7 +87,6 @@ class Argon2Password:
             )
 
     def check(self, password: str) -> bool:
-        """See `PasswordVerifier`."""
         from argon2.exceptions import VerificationError  # loaded when the first such password is checked
         from argon2.low_level import Type, verify_secret
 

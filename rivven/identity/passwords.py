@@ -1,4 +1,4 @@
-"""Passwords: generating them, judging typed ones, and turning them into SCRAM verifiers.
+"""Generates passwords, checks their complexity and derives SCRAM verifiers from them.
 
 A password never leaves this module in any form but the one returned; nothing is logged or stored here.
 PBKDF2 is slow on purpose: callers on the event loop must hand `verifiers_of` to a worker when the

@@ -2,8 +2,8 @@
 
     message = [authzid] NUL authcid NUL password
 
-The password is checked by `verification`, which also knows what is an API token. Here is only the message,
-and that nothing in it is looked at where others may have read it on the way.
+`verification` checks the password and recognises API tokens. This module only parses the message, and refuses
+it unread if others could have read it in transit.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class PlainAuthenticator:
 
 
 def parse_message(token: bytes) -> tuple[str, str]:
-    """User and password. Raises ValueError for anything RFC 4616 does not allow, or acting as another."""
+    """The user and the password. Raises ValueError if it violates RFC 4616 or impersonates another user."""
     if len(token) > MESSAGE_BYTES_MAX:
         raise ValueError("PLAIN: a message longer than any name and password")
     try:
@@ -65,6 +65,5 @@ def parse_message(token: bytes) -> tuple[str, str]:
 
 
 def plain(context: AuthContext, credentials: Credentials, entropy: Entropy) -> Authenticator:
-    """The factory of PLAIN."""
     assert isinstance(credentials, AuthenticationServices)
     return PlainAuthenticator(context, credentials.passwords)

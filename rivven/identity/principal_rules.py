@@ -1,4 +1,4 @@
-"""From the names in a client certificate to a principal's name, as ``auth.mtls_mapping`` says. Pure.
+"""Maps the names in a client certificate to a principal's name, according to ``auth.mtls_mapping``.
 
 Rules are those of Kafka's ``ssl.principal.mapping.rules`` (KIP-371): the first whose pattern matches the
 whole distinguished name wins; ``DEFAULT`` gives the name itself; without a match nobody gets in. It must not
@@ -45,7 +45,7 @@ class CertificateNames(Struct, frozen=True):
 
 
 class Mapped(Struct, frozen=True):
-    """The name a certificate gave, and what made it: a rule's text, or where the name stood."""
+    """The mapped name and its source: the text of a rule, or the field of the certificate."""
 
     name: str
     by: str
@@ -116,7 +116,7 @@ def _distinguished_name(names: CertificateNames) -> Mapped | Unmapped:
 
 
 def _the_one(kind: str, what: str, found: tuple[str, ...]) -> Mapped | Unmapped:
-    """Several names would make the order in the certificate decide who somebody is."""
+    """Require exactly one name. Otherwise their order in the certificate would decide the identity."""
     if len(found) != 1:
         return Unmapped(f"the certificate has {len(found)} {what}, the mapping {kind} needs exactly one")
     return Mapped(found[0], kind) if found[0] else Unmapped(f"the {kind} is empty")
@@ -125,7 +125,7 @@ def _the_one(kind: str, what: str, found: tuple[str, ...]) -> Mapped | Unmapped:
 _MAPPINGS: dict[str, NameMapping] = {
     "distinguished_name": _distinguished_name,
     "common_name": lambda names: _the_one("common_name", "common names", names.common_names),
-    # Host names have no case, principals do: one spelling, so that rules name it.
+    # Host names ignore case but principals do not, so rules need one fixed spelling.
     "san_dns": lambda names: _the_one(
         "san_dns", "DNS names", tuple(name.lower() for name in names.dns_names)
     ),

@@ -114,7 +114,7 @@ class SaslExchange:
 
     @property
     def renewing(self) -> bool:
-        """Whether an authenticated peer is proving itself anew: until it has, it may do nothing else."""
+        """Whether the peer is re-authenticating. It may do nothing else until that is complete."""
         return self.session is not None and self.state is SaslState.TOKENS
 
     def expired(self, now_ms: int) -> bool:
@@ -123,9 +123,9 @@ class SaslExchange:
         return session is not None and session.expires_at_ms is not None and now_ms >= session.expires_at_ms
 
     def handshake(self, mechanism: str, now_ms: int, version: int = 1) -> tuple[ErrorCode, list[str]]:
-        """SaslHandshake: (error code, offered mechanisms). After an error other than 34 on a live session
-        the state is FAILED: answer, then close. Two calls are apart by what lies between their `now_ms`: of a
-        clock that nobody sets, whenever it began."""
+        """SaslHandshake: (error code, offered mechanisms). After an error other than 34 on a live session the
+        state is FAILED: answer, then close. `now_ms` must come from a monotonic clock; only the difference
+        between two calls is used."""
         if self.state is SaslState.AUTHENTICATED:
             if not self._may_reauthenticate(now_ms):
                 return ErrorCode.ILLEGAL_SASL_STATE, self._mechanisms
@@ -161,7 +161,7 @@ class SaslExchange:
         return step if isinstance(step, Deferred) else self.conclude(step, now_ms)
 
     def conclude(self, step: Step, now_ms: int) -> Step:
-        """What an authenticator's answer means for the conversation."""
+        """Update the state of the conversation from an authenticator's result."""
         if self.state is not SaslState.TOKENS:
             return self._fail(Rejected("an answer outside a conversation"))
         if isinstance(step, Challenge):
@@ -204,7 +204,7 @@ class SaslExchange:
         return replace(step, expires_at_ms=expires_at_ms)
 
     def _session_end(self, credential_end_ms: int | None, now_ms: int) -> int | None:
-        """The earlier of the credential's end and the longest session allowed (KIP-368), jittered."""
+        """The earlier of the credential's expiry and the longest session allowed (KIP-368), jittered."""
         ends = [] if credential_end_ms is None else [credential_end_ms]
         if self._max_reauth_ms > 0:
             share = int.from_bytes(self._entropy(2), "big") / 0x10000

@@ -1,8 +1,8 @@
 """SCRAM-SHA-256 and SCRAM-SHA-512 as an `Authenticator` (RFC 5802, RFC 7677); the server's side.
 
-Parsing and arithmetic are `protocol.scram`'s. What is decided here: which verifier answers, that an unknown
-user takes the same path with the same work as a wrong password, and that a credential removed while a login
-runs does not let it through. The server never runs a key derivation for a peer.
+`protocol.scram` does the parsing and arithmetic; this module selects the verifier. An unknown user takes the
+same path and the same work as a wrong password. A login fails if its credential is removed while it runs. The
+server never runs a key derivation for a peer.
 """
 
 from __future__ import annotations
@@ -43,20 +43,20 @@ NAME_SHOWN_MAX = 64
 
 
 class ScramLogins(Protocol):
-    """Whom a conversation is about: users by their passwords, or tokens by their ids."""
+    """Looks up the credentials for a conversation: users by name, or tokens by id."""
 
     what: str
 
     def verifiers(self, name: str, now_ms: int) -> Sequence[ScramVerifier]:
-        """What a proof may satisfy, all with one salt and iteration count; empty for an unknown name."""
+        """The accepted verifiers, which share a salt and iteration count; empty for an unknown name."""
         ...
 
     def decoy(self, name: str) -> ScramVerifier:
-        """What an unknown name is asked to satisfy."""
+        """The decoy verifier for an unknown name."""
         ...
 
     def identity(self, name: str, verifier: ScramVerifier, now_ms: int) -> Authenticated | Rejected:
-        """Who has satisfied this verifier, as of now."""
+        """The current identity of the peer whose proof matched this verifier."""
         ...
 
 
@@ -70,16 +70,13 @@ class UserLogins:
         self._credentials = credentials
 
     def verifiers(self, name: str, now_ms: int) -> Sequence[ScramVerifier]:
-        """See `ScramLogins`."""
         stored = self._credentials.scram_verifier(name, self._mechanism)
         return () if stored is None else (stored,)
 
     def decoy(self, name: str) -> ScramVerifier:
-        """See `ScramLogins`."""
         return self._credentials.decoy_verifier(name, self._mechanism)
 
     def identity(self, name: str, verifier: ScramVerifier, now_ms: int) -> Authenticated | Rejected:
-        """See `ScramLogins`."""
         identity = self._credentials.identity(name)
         if identity is None or self._credentials.scram_verifier(name, self._mechanism) != verifier:
             shown = name[:NAME_SHOWN_MAX]
@@ -98,15 +95,12 @@ class TokenLogins:
         self._host = host
 
     def verifiers(self, name: str, now_ms: int) -> Sequence[ScramVerifier]:
-        """See `ScramLogins`."""
         return self._tokens.scram_verifiers(name, self._mechanism, now_ms)
 
     def decoy(self, name: str) -> ScramVerifier:
-        """See `ScramLogins`."""
         return self._tokens.decoy_verifier(name, self._mechanism)
 
     def identity(self, name: str, verifier: ScramVerifier, now_ms: int) -> Authenticated | Rejected:
-        """See `ScramLogins`."""
         return self._tokens.proved(name, verifier, host=self._host, now_ms=now_ms)
 
 
@@ -155,7 +149,7 @@ class ScramAuthenticator:
         logins = self._tokens if first.token_auth else self._users
         if logins is None:
             raise ScramError("client-first: tokens are not accepted here")
-        # Both are always made: the time must not tell which one answers.
+        # Always compute both, so that timing does not reveal which one is used.
         decoy = logins.decoy(first.username)
         stored = tuple(logins.verifiers(first.username, now_ms))
         verifiers = stored or (decoy,)
@@ -171,7 +165,7 @@ def _conclude(token: bytes, offer: _Offer, now_ms: int) -> Step:
     final = parse_client_final(token)
     proved: tuple[ScramVerifier, bytes] | None = None
     failure = ScramError("no verifier")
-    # Every verifier is tried: the time must not tell which of two valid secrets was shown.
+    # Try every verifier, so that timing does not reveal which of two valid secrets was used.
     for verifier in offer.verifiers:
         try:
             server_final = verify_client_final(verifier, offer.first, offer.challenge, final)
@@ -188,19 +182,17 @@ def _conclude(token: bytes, offer: _Offer, now_ms: int) -> Step:
 
 
 def scram_sha_256(context: AuthContext, credentials: Credentials, entropy: Entropy) -> Authenticator:
-    """The factory of SCRAM-SHA-256."""
     return _authenticator(ScramMechanism.SCRAM_SHA_256, context, credentials, entropy)
 
 
 def scram_sha_512(context: AuthContext, credentials: Credentials, entropy: Entropy) -> Authenticator:
-    """The factory of SCRAM-SHA-512."""
     return _authenticator(ScramMechanism.SCRAM_SHA_512, context, credentials, entropy)
 
 
 def _authenticator(
     mechanism: ScramMechanism, context: AuthContext, credentials: Credentials, entropy: Entropy
 ) -> Authenticator:
-    # The broker's own services have tokens; `Credentials` asks nobody for them.
+    # The broker's own services have tokens, but `Credentials` does not require them.
     known = getattr(credentials, "tokens", None)
     tokens = TokenLogins(mechanism, known, context.host) if isinstance(known, TokenAuthentication) else None
     return ScramAuthenticator(mechanism, credentials, entropy, tokens)

@@ -1,4 +1,4 @@
-"""Building authentication: users, decoys, mechanisms, and who hears when one of them changes."""
+"""Sets up the users, decoys and mechanisms for authentication, and announces their changes."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ _OF_USERS = (ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
 
 
 class Authentication:
-    """What one broker authenticates with; built once the metadata is open. `decoy_key` is the secret that
-    answers about unknown users come from. Raises StartFailed."""
+    """A broker's authentication, built once the metadata is open. `decoy_key` is the secret from which the
+    challenges for unknown users are derived. Raises StartFailed."""
 
     def __init__(
         self, config: Config, metadata: MetadataService, clock: Clock, metrics: Metrics, decoy_key: bytes
@@ -66,7 +66,7 @@ class Authentication:
         metadata.on_commit(self._committed)
 
     def start(self, sessions: Sessions, tasks: Tasks) -> None:
-        """End sessions when their user loses what they rest on, and watch the users file."""
+        """Watch the users file, and end the sessions that a change to their user makes invalid."""
         users = self.users
         sessions.validators.append(
             lambda subject, credential: users.no_longer_valid(credential, subject.groups)

@@ -1,4 +1,4 @@
-"""Everything mechanisms may ask for, in one object: what every `AuthenticatorFactory` gets.
+"""The object that every `AuthenticatorFactory` receives, with all services a mechanism may need.
 
 It holds and forwards; it decides nothing. Mechanisms of other packages need no more than the members of
 `authenticator.Credentials`; the built-in ones also use the attributes.
@@ -21,7 +21,7 @@ Result = TypeVar("Result")
 
 
 class Passwords(Protocol):
-    """Checks passwords that arrive in the clear; `verification` has it."""
+    """Checks cleartext passwords. `verification` implements it."""
 
     tokens: TokenAuthentication | None
     """Who checks passwords that are API tokens; None where there are none."""
@@ -49,15 +49,12 @@ class AuthenticationServices:
         self._decoys = decoys
 
     def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
-        """See `Credentials.scram_verifier`."""
         return self.users.scram_verifier(user, mechanism)
 
     def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """See `Credentials.decoy_verifier`."""
         like = self.users.scram_shape(user)
         shape = Shape(*(like or (0, 0)))  # made for everybody, as the time must tell nothing
         return self._decoys.verifier(user, mechanism, shape if like is not None else None)
 
     def identity(self, user: str) -> Authenticated | None:
-        """See `Credentials.identity`."""
         return self.users.identity(user)

@@ -1,7 +1,7 @@
-"""The live sessions follow what they rest on: what a commit or a file takes away ends them.
+"""Ends the live sessions that a metadata commit or a changed file has made invalid.
 
-Driver. A recheck asks about every session, so changes in quick succession share one; topics, settings and
-access rules end nobody's session (the next request is judged by them).
+A recheck visits every session, so changes in quick succession share one. Changes to topics, settings and
+access rules end no session; they apply to its next request.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class SessionsFollowMetadata:
         self.want()
 
     def want(self, why: str = "") -> None:
-        """Ask about every session; `why` is logged with how many had to end."""
+        """Request a recheck of all sessions. `why` is logged with the number that were ended."""
         if why:
             self._whys[why] = None
         self._wanted = True
@@ -77,7 +77,7 @@ class SessionsFollowMetadata:
             self._begin()
 
     def _begin(self) -> None:
-        """Now, or when the interval allows it."""
+        """Start the recheck now, or as soon as the interval allows."""
         wait = self._last + RECHECK_INTERVAL_S - self._clock.monotonic()
         if wait > 0:
             self._next = asyncio.get_running_loop().call_later(wait, self._begin)

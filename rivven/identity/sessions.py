@@ -21,7 +21,7 @@ it is asked about every session at every change."""
 
 
 class LiveSession(Protocol):
-    """What an authenticated connection shows of itself."""
+    """The view that `Sessions` has of an authenticated connection."""
 
     @property
     def id(self) -> str: ...
@@ -29,13 +29,13 @@ class LiveSession(Protocol):
     def subject(self) -> Subject | None: ...
     @property
     def credentials(self) -> tuple[Credential, ...]:
-        """Everything the identity rests on: under SASL a client certificate may come beside the password."""
+        """All credentials of the session. A SASL login may also have a client certificate."""
         ...
 
     @property
     def still_trusted(self) -> Callable[[], str | None]:
-        """Why what the connection itself rests on - the chain of its client certificate - no longer counts,
-        None while it does. Cheap unless authorities or revocation lists have changed."""
+        """Why the chain of the client certificate is no longer trusted, or None if it is. This is cheap
+        unless the CAs or revocation lists have changed."""
         ...
 
     @property
@@ -49,11 +49,11 @@ class LiveSession(Protocol):
     def host(self) -> str: ...
     @property
     def closing(self) -> str:
-        """Why it ends or ended, as far as this side decided it."""
+        """The reason for closing, if the server decided to close."""
         ...
 
     def end(self, reason: str) -> None:
-        """Take no more requests, let answers in flight leave, close."""
+        """Stop accepting requests, send the pending responses and close."""
         ...
 
 
@@ -70,7 +70,7 @@ class Refusal(Struct, frozen=True):
 
 
 def _nobody_hears(_what: LiveSession | Refusal) -> None:
-    """Until somebody wants to know."""
+    """The default observer, which does nothing."""
 
 
 class Sessions:
@@ -98,13 +98,13 @@ class Sessions:
         return str(next(self._numbers))
 
     def add(self, session: LiveSession) -> None:
-        """A session got an identity, or a new one. It ends at once if that was taken away while it came."""
+        """Register a session after each login. It ends at once if its identity was revoked meanwhile."""
         self._live[session.id] = session
         self.began(session)
         self._check(session)
 
     def remove(self, session: LiveSession) -> None:
-        """A session's connection has closed, whether it ever had an identity or not."""
+        """Forget a session whose connection has closed, authenticated or not."""
         if self._live.pop(session.id, None) is not None:
             self.ended(session)
 
@@ -121,8 +121,7 @@ class Sessions:
         return True
 
     def recheck(self, some: Iterable[LiveSession] | None = None) -> int:
-        """Ask every validator about every session, or some, and end those that are no longer valid; how
-        many."""
+        """Run every validator on all or some sessions, end the invalid ones and return their number."""
         return sum(self._check(session) for session in (self.all() if some is None else some))
 
     def _check(self, session: LiveSession) -> bool:

@@ -1,7 +1,7 @@
-"""The one service behind both ways to manage tokens: Kafka's APIs 38-41 and the Admin API.
+"""Manages tokens for both Kafka's APIs 38-41 and the Admin API.
 
-Driver. It makes ids, secrets and their hashes and submits the commands; it asks no permission, its callers
-do. A new secret is in the value returned and nowhere else.
+It generates ids, secrets and their hashes, and submits the commands. The callers check permissions. A new
+secret exists only in the returned value.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ EXTERNAL_KINDS = ("jwt", "certificate")
 
 @dataclass(frozen=True, slots=True)
 class TokenTerms:
-    """What a token is to be; see `metadata.token_records.Token`. `made_with` is what its maker's session was
-    opened with."""
+    """The requested properties of a token; see `metadata.token_records.Token`. `made_with` is the credential
+    of its creator's session."""
 
     owner: Principal
     creator: Principal
@@ -63,15 +63,15 @@ class TokenTerms:
 
 
 def may_manage_tokens(subject: Subject, credential: Credential) -> bool:
-    """Whether a session may create or change tokens at all: never with a token, never as nobody.
+    """Whether a session may create or change tokens. Anonymous and token sessions may not.
 
-    Else a token could make one without its own scope or end.
+    Otherwise a token could create another one that escapes its scope or expiry.
     """
     return subject.principal != ANONYMOUS and credential.kind != "token" and subject.scope is None
 
 
 def token_origin(credential: Credential) -> TokenOrigin | None:
-    """The identity from outside behind a session, None when it logged in with what is kept here."""
+    """The external identity behind a session; None if it logged in with a local credential."""
     if credential.kind not in EXTERNAL_KINDS:
         return None
     return TokenOrigin(
@@ -108,7 +108,7 @@ def _visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
 
 
 class TokenService:
-    """Belongs to the event loop. `is_local(name)` tells whether a user of this cluster is called so."""
+    """Belongs to the event loop. `is_local(name)` tells whether a user of this cluster has the name."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class TokenService:
         return self._metadata.image.of(Tokens)
 
     def all(self) -> Iterator[Token]:
-        """Every token, with its last use as of now; ended ones among them for a week."""
+        """Every token with its latest use. Tokens that are no longer valid stay listed for a week."""
         return (self._with_use(token) for token in self._tokens)
 
     def find(self, token_id: str) -> Token | None:
@@ -145,7 +145,7 @@ class TokenService:
         return self._tokens.id_of(self._digest_of(secret))
 
     def now_ms(self) -> int:
-        """The time by which tokens end."""
+        """The current time on the clock by which tokens expire."""
         return self._clock.now_ms()
 
     async def issue(self, terms: TokenTerms) -> tuple[Token, NewToken]:
@@ -176,21 +176,21 @@ class TokenService:
         return token
 
     async def expire(self, secret: bytes, by: Principal, period_ms: int) -> Token:
-        """Move the expiry nearer, or with a negative period end the token now. Raises RivvenError."""
+        """Bring the expiry forward. A negative period expires the token now. Raises RivvenError."""
         token: Token = await self._metadata.submit(ExpireToken(self._digest_of(secret), by, period_ms))
         return token
 
     async def revoke(self, token_id: str) -> Token:
-        """End a token for good. Raises RivvenError when there is none."""
+        """Revoke a token permanently. Raises RivvenError if it does not exist."""
         token: Token = await self._metadata.submit(RevokeToken(token_id))
         return token
 
     async def rotate(
         self, token_id: str, overlap_ms: int, made_with: Credential = NO_CREDENTIAL
     ) -> tuple[Token, NewToken]:
-        """Give a token a new secret. Raises RivvenError when there is none, or it has ended.
+        """Give a token a new secret. Raises RivvenError if it does not exist or is no longer valid.
 
-        `made_with` is what the session of an owner was opened with: the token then rests on that identity.
+        `made_with` is the credential of the owner's session. The token then depends on that identity.
         """
         new = NewToken(token_id, self._entropy(SECRET_BYTES))
         secret = await self._stored(new.secret, self._salt_of(token_id))
@@ -199,8 +199,8 @@ class TokenService:
         return token, new
 
     def _salt_of(self, token_id: str) -> bytes:
-        """The salt of a token for its life: a SCRAM login says its salt before it shows which of two valid
-        secrets it has. Secrets of 256 random bits do not need another salt each."""
+        """A token keeps one salt, because SCRAM sends the salt before the client shows which of two valid
+        secrets it has. Secrets of 256 random bits do not need separate salts."""
         token = self._tokens.find(token_id)
         return token.secret.verifiers[0].salt if token is not None else self._entropy(SALT_BYTES)
 
@@ -210,7 +210,7 @@ class TokenService:
         return TokenSecret(self._keys.digest(secret), self._keys.key_id, verifiers)
 
     def _digest_of(self, secret: bytes) -> bytes:
-        """The hash a token with this secret is found by: under the key that it was made with."""
+        """The hash that identifies this secret's token, under the key that the token was created with."""
         found = self._keys.digests(secret).values()
         return next((token for token in found if self._tokens.id_of(token) is not None), next(iter(found)))
 

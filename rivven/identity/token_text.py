@@ -49,7 +49,7 @@ class MalformedToken(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class NewToken:
-    """What is shown once to whoever asked for the token."""
+    """A new token, which is shown once to the requester."""
 
     token_id: str
     secret: bytes = field(repr=False)
@@ -76,7 +76,7 @@ def is_token_id(text: str) -> bool:
 
 
 def new_token(entropy: Entropy) -> NewToken:
-    """A token that never was."""
+    """Generate a random id and secret."""
     return NewToken(b32encode(entropy(_ID_BYTES)).decode().lower(), entropy(SECRET_BYTES))
 
 
@@ -125,37 +125,37 @@ class TokenHashKey:
 
 
 class TokenHashKeys:
-    """The keys of token hashes: new secrets are hashed under the newest, those before it still count."""
+    """The keys of token hashes. New secrets are hashed under the newest, and older keys stay valid."""
 
     def __init__(self, secret: bytes) -> None:
         """`secret` is `token-hash` as it is kept: keys of KEY_BYTES, the newest first. Raises ValueError."""
         self._keys = _split_keys(secret)
 
     def replace(self, secret: bytes) -> None:
-        """Go by other keys from now on. Raises ValueError."""
+        """Replace the keys. Raises ValueError."""
         self._keys = _split_keys(secret)
 
     @property
     def key_id(self) -> str:
-        """The id of the newest."""
+        """The id of the newest key."""
         return self._keys[0].key_id
 
     @property
     def key_ids(self) -> tuple[str, ...]:
-        """Of all, the newest first."""
+        """The ids of all keys, newest first."""
         return tuple(key.key_id for key in self._keys)
 
     def digest(self, secret: bytes) -> bytes:
-        """What is stored of a new secret."""
+        """The hash to store for a new secret."""
         return self._keys[0].digest(secret)
 
     def digests(self, secret: bytes) -> dict[str, bytes]:
-        """What may be stored of a secret, by the id of the key."""
+        """The secret's hash under each key, by key id."""
         return {key.key_id: key.digest(secret) for key in self._keys}
 
     def decoy_key(self) -> bytes:
-        """The key of the challenges that unknown ids get: of the oldest, so that a rotation changes none of
-        them. If it changed them all, the ids whose challenge stays would be those of tokens."""
+        """The key of the challenges for unknown ids. It comes from the oldest key, so a rotation does not
+        change them. Otherwise an unchanged challenge would reveal that an id belongs to a real token."""
         return self._keys[-1].decoy_key()
 
 

@@ -1,8 +1,8 @@
-"""API tokens of one broker: what authenticates them, what manages them, and what happens to them in time.
+"""Sets up the authentication and management of a broker's API tokens, and runs their background work.
 
-Driver. Three things happen without anybody asking: a session ends when its token, or the overlap after a
-rotation, does; last uses are stored now and then and at the end; and when a user is deleted its tokens are
-revoked, so that a later user of the same name does not inherit them.
+A session ends when its token, or the overlap after a rotation, expires. The times of last use are stored
+periodically and at shutdown. When a user is deleted its tokens are revoked, so that a later user of the same
+name does not inherit them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LOOK_S = 60.0
 
 
 class ApiTokens:
-    """Belongs to the event loop. `start` before sessions may come, `close` before the metadata."""
+    """Runs on the event loop. Call `start` before any login, and `close` before the metadata closes."""
 
     def __init__(
         self,
@@ -80,14 +80,14 @@ class ApiTokens:
         self._tasks.spawn(self._watch(), "API tokens")
 
     async def close(self) -> None:
-        """Store the last uses that are not stored yet; a disk that refuses them is not in the way."""
+        """Store the pending times of last use. A disk error does not prevent closing."""
         with suppress(RivvenError, OSError):
             await self._store_uses(0)
 
     # -- sessions --------------------------------------------------------------------------------------------
 
     def _problem(self, subject: Subject, credential: Credential) -> str | None:
-        # A session knows when its token ended as it was at the login, and sees to that itself.
+        # The session itself enforces the expiry that its token had at login.
         now_ms = self._changed_at.get(credential.id, lambda: 0)
         return self.authentication.no_longer_valid(credential, subject.groups, now_ms())
 
@@ -99,7 +99,7 @@ class ApiTokens:
                 self._changed.set()
 
     def _remember_end(self, token: Token) -> None:
-        """Note when sessions of this token, which was changed, will have to be looked at again."""
+        """Record when the sessions of this changed token must be checked again."""
         self._changed_at[token.token_id] = counted_from_now(self._clock)
         for end in self._ends_of(token):
             heapq.heappush(self._ends, end)
@@ -151,7 +151,7 @@ class ApiTokens:
             self._owners[name] = self._users.find(name) is not None
 
     def _users_changed(self) -> None:
-        """Revoke the tokens of users that were here and are no more."""
+        """Revoke the tokens of deleted users."""
         for name, was_here in self._owners.items():
             self._owners[name] = here = self._users.find(name) is not None
             if was_here and not here:
@@ -167,7 +167,7 @@ def open_tokens(
     clock: Clock,
     tasks: Tasks,
 ) -> ApiTokens:
-    """The tokens of this broker, accepted from now on; `keys` are those they are hashed with."""
+    """Start accepting this broker's tokens. `keys` are the keys of their hashes."""
     tokens = ApiTokens(metadata, authentication.users, sessions, keys, clock, tasks)
     services = authentication.services
     services.tokens = services.passwords.tokens = services.bearer.tokens = tokens.authentication

@@ -1,7 +1,7 @@
-"""When tokens were last used, in memory: every login counts here, few reach the disk.
+"""Tracks in memory when each token was last used. It runs on the event loop and does no I/O.
 
-Pure; belongs to the event loop. What is due to be stored is asked for from time to time: a busy token must
-not cost a journal write per login. Entries exist for tokens that were used since the start and no others.
+The times are collected for storage periodically, so that a busy token does not cost a journal write per
+login. Only tokens that were used since the start have an entry.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ LastUse = tuple[int | None, str]
 
 
 class TokenUses:
-    """`used(...)` by authentication, `last(...)` by lists, `due(...)` by who stores."""
+    """Authentication calls `used`, listings call `last`, and the task that stores uses calls `due`."""
 
     def __init__(self) -> None:
         self._seen: dict[str, tuple[int, str]] = {}
@@ -36,7 +36,7 @@ class TokenUses:
     def due(
         self, stored: Callable[[str], LastUse | None], lag_ms: int = STORED_EVERY_MS
     ) -> list[tuple[str, int, str]]:
-        """Uses whose stored time lags by `lag_ms` or more; entries of tokens that are no more are dropped.
+        """Uses whose stored time lags by `lag_ms` or more; entries of deleted tokens are dropped.
 
         `stored` gives what is stored about a token, None when there is no such token. A lag of 0 is
         everything that is newer than what is stored.

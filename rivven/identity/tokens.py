@@ -41,7 +41,7 @@ class StoredSecret(Protocol):
 
 
 class Origin(Protocol):
-    """The identity from outside a token was made under; the members of `Credential`."""
+    """The external identity that created a token. It has the members of `Credential`."""
 
     @property
     def kind(self) -> str: ...
@@ -91,7 +91,7 @@ class TokenDirectory(Protocol):
 
 
 class TokenAuthentication:
-    """Belongs to the event loop. `used(token_id, now_ms, host)` hears of every success."""
+    """Belongs to the event loop. `used(token_id, now_ms, host)` is called on every success."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class TokenAuthentication:
             return Rejected(f"malformed API token: {error}")
         digests = self._keys.digests(secret)
         token = self.lookup(token_id)
-        # An unknown id is compared as well: the time must not tell which ids exist.
+        # Compare for an unknown id too, so that timing does not reveal which ids exist.
         stored = token.secrets(now_ms) if token is not None else ()
         matching = None
         for version, secret_hash in stored or ((0, None),):
@@ -144,7 +144,7 @@ class TokenAuthentication:
     def scram_verifiers(self, token_id: str, mechanism: ScramMechanism, now_ms: int) -> list[ScramVerifier]:
         """The verifiers that a login with this id may satisfy, the current secret's first; all have one salt.
 
-        Empty when there is no such token, or it has ended.
+        Empty when there is no such token, or it is no longer valid.
         """
         token = self.lookup(token_id)
         if token is None or token.state(now_ms) != "active":
@@ -153,7 +153,7 @@ class TokenAuthentication:
         return [token for token in found if token is not None]
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """What a login with an unknown id is asked to satisfy, always the same for the same id."""
+        """The decoy verifier for an unknown id. The same id always gets the same one."""
         return Decoys(self._keys.decoy_key(), DECOY_SHAPES).verifier(token_id, mechanism)
 
     def proved(
@@ -171,7 +171,7 @@ class TokenAuthentication:
     # -- what both share -------------------------------------------------------------------------------------
 
     def lookup(self, token_id: str) -> StoredToken | None:
-        """The token with this id, ended or not."""
+        """The token with this id, even if it is no longer valid."""
         return self._directory().find(token_id) if is_token_id(token_id) else None
 
     def _identity(self, token: StoredToken, version: int, host: str, now_ms: int) -> Authenticated | Rejected:
@@ -206,7 +206,7 @@ class TokenAuthentication:
         return None if owner.enabled else "its owner was disabled"
 
     def _origin_problem(self, token: StoredToken) -> str | None:
-        """Why the identity it was made under no longer counts, None if it does or the token has no such."""
+        """Why the external identity that created the token is invalid; None if it is valid or absent."""
         origin = token.origin
         if origin is None:
             return None

@@ -1,4 +1,4 @@
-"""The users file: YAML in, `FileUser`s out, or every problem with its line and key.
+"""Parses the YAML users file into `FileUser`s, or reports every problem with its line and key.
 
     users:
       alice:

@@ -1,8 +1,8 @@
-"""Who the users of this broker are: those of the users file and those of the metadata, as one directory.
+"""Combines the users of the users file and of the metadata in one directory.
 
-It answers from memory and belongs to the event loop. It must not read files or submit changes: the file's
-users are handed in by `replace_file_users`, and whoever commits metadata calls `changed`. Should a name be in
-both places all the same (a file and a command changed at once), the file counts: it is the operator's.
+It answers from memory on the event loop, and neither reads files nor submits changes. `replace_file_users`
+supplies the file's users, and `changed` is called after a metadata commit. If simultaneous changes put a name
+in both places, the file wins, because the operator controls it.
 """
 
 from __future__ import annotations
@@ -74,13 +74,13 @@ class FileUser:
 
     @property
     def secrets(self) -> tuple[object, ...]:
-        """What a login is checked against; another value is another credential."""
+        """The values that a login is checked against. If they change, the credential has changed."""
         return (self.verifiers, self.passwords)
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """One user as of now. `version` is another one whenever a credential of it has changed."""
+    """A snapshot of a user. `version` changes whenever one of its credentials does."""
 
     name: str
     enabled: bool
@@ -119,7 +119,7 @@ class Users:
         """The user of that name, enabled or not."""
         known = self._file.get(name)
         if known is not None:
-            # Odd versions are the file's, even ones the metadata's: a name that moves has another version.
+            # File users have odd versions and metadata users even ones, so a move changes the version.
             version = 2 * self._file_versions[name] + 1
             shapes = _shapes(known.verifiers)
             return User(name, known.enabled, known.groups, known.roles, "file", version, shapes)
@@ -160,16 +160,16 @@ class Users:
         return shape if counts else None
 
     def _looked_up(self, name: str) -> tuple[FileUser | StoredUser, bool]:
-        """The user, or somebody else in its place, and whether it is the user and enabled.
+        """The user or a substitute, and whether it is the real user and enabled.
 
-        It takes as long for a user of the file, of the metadata, a disabled one and none: whoever measures
-        how long a login's first answer takes learns nothing.
+        It takes the same time for a file user, a metadata user, a disabled user and an unknown name, so the
+        timing of a login's first answer reveals nothing.
         """
         of_file, stored = self._file.get(name), self._store.find(name)
         version = self._store.version
         if version != self._other[0]:
             self._other = (version, next(iter(self._store.names()), ""))
-        # One that is there and one that is not, whichever comes first.
+        # Always look up one name that exists and one that does not, in either order.
         other = self._store.find(self._other[1] if stored is None else "")
         known = of_file if of_file is not None else stored
         return known or other or _NOBODY, known is not None and known.enabled
@@ -195,7 +195,7 @@ class Users:
         return user.roles if user is not None else ()
 
     def known_groups(self) -> frozenset[str]:
-        """Every local group that has a member: external groups must not be called the same."""
+        """Every local group that has a member: external groups must not use these names."""
         version = self.version
         if self._groups is None or self._groups[0] != version:
             of_file = frozenset(group for user in self._file.values() for group in user.groups)
@@ -203,7 +203,7 @@ class Users:
         return self._groups[1]
 
     def identity(self, name: str) -> Authenticated | None:
-        """Who a user is after it has shown its password; None for an unknown or disabled one."""
+        """The identity of a user whose password was verified; None for an unknown or disabled user."""
         user = self.find(name)
         if user is None or not user.enabled:
             return None
@@ -248,7 +248,7 @@ class Users:
         self.changed()
 
     def changed(self) -> None:
-        """Tell everybody who asked that users may have changed."""
+        """Notify the subscribers that users may have changed."""
         for listener in self.on_change:
             listener()
 

@@ -72,7 +72,7 @@ class _Attempt:
 
 
 class _Lanes:
-    """Who waits, in the order of service. Counts and picks; knows nothing of threads."""
+    """The queue of waiting attempts. It counts and orders them, and does not use threads."""
 
     def __init__(self, per_address_max: int, total_max: int) -> None:
         self._per_address_max = per_address_max
@@ -85,7 +85,7 @@ class _Lanes:
         return len(self._known) + sum(self._held.values())
 
     def add(self, attempt: _Attempt, known: bool) -> list[_Attempt]:
-        """Take in an attempt; returns those that lost their place, perhaps itself."""
+        """Queue an attempt. Returns the displaced attempts, which may include this one."""
         if known:  # bounded by REMEMBERED_MAX: each is a password that was right, and it is here once
             self._known.append(attempt)
             return []
@@ -126,7 +126,7 @@ class _Lanes:
     def _drop_from(self, peer: str) -> _Attempt:
         lane = self._peers[peer]
         longest = max(len(waiting) for waiting in lane.values())
-        # Of names that wait equally often, the one that came last: a login already waiting keeps its place.
+        # On a tie, choose the newest name, so that a login that already waits keeps its place.
         user = next(name for name in reversed(lane) if len(lane[name]) == longest)
         dropped = lane[user].pop()
         self._taken(dropped)
@@ -144,7 +144,7 @@ class _Lanes:
 
 
 class PasswordVerifications:
-    """Belongs to the event loop. `decoy(user)` costs what the user's verifier would, did it exist."""
+    """Runs on the event loop. `decoy(user)` costs as much as a real user's verifier."""
 
     def __init__(
         self,
@@ -172,13 +172,13 @@ class PasswordVerifications:
 
     @property
     def waiting(self) -> int:
-        """Logins' passwords that wait for a thread."""
+        """The number of passwords that wait for a thread."""
         return len(self._lanes)
 
     async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
         """Whether this is the user's password, for a login from address `host`. Never raises for any text.
 
-        A password that is an API token is its owner's, whatever the user name says.
+        If the password is an API token, the login is as the token's owner and the user name is ignored.
         """
         if password.startswith(TOKEN_PREFIX) and self.tokens is not None:
             return self.tokens.verify(password, host=host, now_ms=self._clock.now_ms())
@@ -187,10 +187,10 @@ class PasswordVerifications:
             return Rejected(f"a user name or password longer than any, or not a text (user {shown})")
         identity = self._users.identity(user)
         verifier = self._users.password_verifier(user) or self._decoy(user)
-        # The decoy's outcome counts for nothing, but it is waited for like any other.
+        # A decoy's result is ignored, but it is awaited like a real one.
         right = await self._outcome(user, password, peer_of(host), identity, verifier)
         if right is None:
-            # Not "wrong": it was not looked at, and clients that hear so come back by themselves.
+            # Do not call an unchecked password wrong. Clients retry after this answer.
             reason = f"too many logins wait for their turn (user {shown} from {peer_of(host)})"
             return Rejected(reason, code=ErrorCode.REQUEST_TIMED_OUT, text=NO_ROOM_TEXT)
         if identity is None:
@@ -203,12 +203,12 @@ class PasswordVerifications:
         return current
 
     async def work(self, derivation: Callable[[], Result]) -> Result:
-        """Run another derivation on the same threads: a password that an administrator sets. Whoever may ask
-        for this is trusted, so nothing bounds how many wait."""
+        """Run another derivation on the same threads, for a password that an administrator sets. The callers
+        are trusted, so this queue has no limit."""
         return await asyncio.get_running_loop().run_in_executor(self._threads(), derivation)
 
     def close(self) -> None:
-        """Refuse what waits; a derivation that runs ends by itself."""
+        """Refuse the waiting attempts. Running derivations are left to finish."""
         while (attempt := self._lanes.next()) is not None:
             self._finish(attempt, None)
         if self._pool is not None:

@@ -1,7 +1,7 @@
-"""The users file while the broker runs: loaded at the start, taken over when its content changes.
+"""Loads the users file at the start, and reloads it when its content changes.
 
-A file that cannot be taken over - a typing error, a name the metadata has too - leaves the users as they
-were; the log says why and a metric shows it until the file is right again.
+If the file is invalid, for example with a typo or a name that is also in the metadata, the previous users
+stay. The log gives the reason, and a metric shows the failure until the file is corrected.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class UsersFile:
         """Called after users of the file have changed."""
 
     def load(self) -> None:
-        """Take the users over at the start. Raises StartFailed."""
+        """Load the users at the start. Raises StartFailed."""
         self._files.mark()
         try:
             self._take(*first_users(self._file))
@@ -85,7 +85,7 @@ class UsersFile:
         await self._files.run()
 
     async def look_once(self) -> bool:
-        """One look at the file; whether it was another."""
+        """Poll the file once and return whether it changed."""
         return await self._files.look_once()
 
     async def _reload(self) -> None:

@@ -29,7 +29,7 @@ class Access:
 
     @property
     def version(self) -> int:
-        """Rises whenever an answer given earlier may have become another."""
+        """Increases whenever an earlier answer may have changed."""
         return self._chain.version
 
     def allowed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
@@ -37,7 +37,7 @@ class Access:
         return self.decide(operation, resource_type, name).allowed
 
     def probe(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Like `allowed`, for a question that is one way of several: not being allowed is no denial."""
+        """Like `allowed`, for one of several alternative permissions. A refusal is not reported as denial."""
         self.used = True
         subject = self.subject
         if subject is None:
@@ -78,7 +78,7 @@ class Access:
         return decision
 
     def about_oneself(self) -> None:
-        """The request is about the subject itself, which needs no permission; the handler sees to that."""
+        """Mark the request as needing no permission. The handler ensures it concerns only the subject."""
         self.used = True
 
     def filter(self, operation: Operation, resource_type: ResourceType, names: Iterable[str]) -> set[str]:

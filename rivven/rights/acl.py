@@ -1,10 +1,10 @@
 """Kafka's ACLs as an `Authorizer` (KIP-11, KIP-290; the answers of Kafka 4's own authorizer).
 
 Beyond Kafka, rules may name a group (``Group:staff``) or a role (``Role:producer``) as their principal. A
-resource about which no rule exists follows `allow_everyone_if_no_acl_found`. Super users are the chain's
-business, the order of rules is `rule_book`'s.
+resource about which no rule exists follows `allow_everyone_if_no_acl_found`. The chain handles super users,
+and `rule_book` defines the order of rules.
 
-Answers are kept per (subject, resource) until the version of the rules or of anybody's roles changes.
+Answers are cached per (subject, resource) until the version of the rules or of anybody's roles changes.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ class AclAuthorizer:
         return self.book.decide_any(self.view(subject), operation, resource_type)
 
     def denials(self, subject: Subject, action: Action) -> list[Decision]:
-        """Every rule that refuses the action, as its decision."""
+        """A decision for every rule that denies the action."""
         return self.book.denials(self.view(subject), action)
 
     def view(self, subject: Subject) -> View:
-        """The rules as they concern the subject now."""
+        """The rules that currently apply to the subject."""
         book = self.book
         book.refresh()
         version = self._roles.version

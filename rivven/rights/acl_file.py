@@ -1,10 +1,10 @@
-"""Access rules in a file, for trying them: what ``rivven acl list -o json`` prints.
+"""Parses a file of access rules for trials, in the format of ``rivven acl list -o json``.
 
     [{"principal": "User:alice", "host": "*", "resource_type": "topic", "resource": "orders-",
       "pattern": "prefixed", "operation": "read", "permission": "allow"}]
 
-Pure: bytes in, rules out; nothing else is accepted, and every problem names the number of its rule. The rules
-in force are never read from a file: they are the metadata's.
+No other format is accepted, and every error gives the number of its rule. It does no I/O. The rules in force
+always come from the metadata, never from a file.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class AclFileProblem(ValueError):
 
 
 def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:
-    """The rules a file holds; `name` stands in messages. Raises AclFileProblem."""
+    """The rules a file holds; `name` is used in messages. Raises AclFileProblem."""
     if len(text) > FILE_BYTES_MAX:
         raise AclFileProblem(f"{name}: larger than {FILE_BYTES_MAX} bytes")
     try:

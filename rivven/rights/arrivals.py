@@ -17,13 +17,13 @@ class CreationRate:
         self._allowances = Allowances()
 
     def use(self, now: float) -> float:
-        """Count one; returns the seconds for which no other should be accepted."""
+        """Count a connection. Returns the seconds to wait before accepting another."""
         rate = float(self._per_second)
         return self._allowances.use(("all",), rate, rate, 1, now)
 
 
 class Arrivals:
-    """One listener's."""
+    """The network and rate checks of one listener."""
 
     def __init__(self, networks: AllowedNetworks, quotas: Quotas, rate: CreationRate) -> None:
         self._networks = networks
@@ -37,7 +37,7 @@ class Arrivals:
         return "its network is not allowed (security.ip_allowlist, allowed_cidrs)"
 
     def pause(self, now: float) -> float:
-        """Count a connection; returns the seconds before the next should be accepted, whoever it is of."""
+        """Count a connection. Returns the seconds to wait before accepting the next, from any address."""
         return self._rate.use(now)
 
     def hold(self, host: str, now: float) -> float:

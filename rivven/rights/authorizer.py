@@ -1,4 +1,4 @@
-"""The authorisation seam: who asks, what for, and what an engine answers.
+"""The interface of authorisation engines: subjects, actions and decisions.
 
 Engines (ACLs, roles, policies) implement `Authorizer`; several form a chain in which any DENY wins (see
 `chain`). Nothing here knows an engine, an API or a socket.
@@ -36,11 +36,11 @@ def canonical_host(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """Who asks: the principal of a session, the groups it belongs to, and how it came in.
+    """The principal of a session, its groups, and how it connected.
 
-    `scope` is a ceiling on whatever else would be allowed, None without one. `client_id` is what the client
-    says of itself: never a reason to trust it. `key` identifies everything that address- and name-based rules
-    can depend on, `session_key` everything at all; caches use them.
+    `scope` is a ceiling on whatever else would be allowed, None without one. `client_id` is chosen by the
+    client and must not be trusted. `key` identifies everything that address- and name-based rules can depend
+    on, `session_key` everything at all; caches use them.
     """
 
     principal: Principal
@@ -71,7 +71,7 @@ class Action(NamedTuple):
 
 
 class Verdict(Enum):
-    """What one engine says; NO_OPINION leaves the decision to the rest of the chain (nobody: denied)."""
+    """One engine's verdict. NO_OPINION defers to the other engines, and denies if none has an opinion."""
 
     ALLOW = "allow"
     DENY = "deny"
@@ -82,8 +82,8 @@ class Verdict(Enum):
 class Decision:
     """The answer about one action. `reason` is for the operator (logs, audit), never for the client.
 
-    `engine` is the configured name of who decided, `rule` the id of what decided - a rule in words, a role, a
-    policy - with ``file:line`` where it stands in a file; both empty where nothing decided.
+    `engine` is the configured name of the deciding engine. `rule` identifies the rule, role or policy, with
+    ``file:line`` if it comes from a file. Both are empty if nothing decided.
     """
 
     allowed: bool

@@ -1,5 +1,4 @@
-"""The candidate of `authorization.shadow`: built from its own parts and, where it has none, from those in
-force."""
+"""Builds the candidate of `authorization.shadow`, using the live parts where it has none of its own."""
 
 from __future__ import annotations
 
@@ -42,7 +41,7 @@ _log = logging.getLogger("rivven.shadow")
 
 
 class AclFile:
-    """The access rules of a candidate; a file that cannot be used leaves those from before."""
+    """The access rules of a candidate. If the file becomes invalid, the previous rules stay."""
 
     def __init__(self, path: Path, metrics: Metrics) -> None:
         self._file = FollowedFile("authorization.shadow.acl.file", path, FILE_BYTES_MAX, "`[]`", metrics)
@@ -71,7 +70,7 @@ class AclFile:
         return self._version
 
     async def reload(self) -> None:
-        """Take over a changed file, if it can be used."""
+        """Load the changed file if it is valid."""
         try:
             self._bindings = await asyncio.to_thread(self._load)
         except ValueError as error:
@@ -98,7 +97,7 @@ class AclFile:
 
 
 class _UncountedReloads:
-    """The candidate's policies are not those the policy metrics are about."""
+    """Keeps reloads of the candidate's policies out of the policy metrics."""
 
     def policies_loaded(self, count: int, now_ms: int) -> None:
         return
@@ -109,7 +108,7 @@ class _UncountedReloads:
 
 @dataclass(frozen=True, slots=True)
 class LiveParts:
-    """What is in force, to fill what the candidate does not bring."""
+    """The live parts, which are used where the candidate has none of its own."""
 
     settings: AuthorizerSettings
     rules: AclSource

@@ -1,12 +1,11 @@
-"""Every engine's verdict joined into one decision.
+"""Combines the verdicts of all engines into one decision.
 
-In this order: super users pass, as in Kafka; then every engine is asked: any DENY refuses, any ALLOW grants,
-no opinion everywhere refuses, whatever the order of the engines. What would be allowed - to super users
-too - must last fit the scope of the token that came with it. An engine that fails or answers another number
-of questions than it was asked has denied.
+Super users pass first, as in Kafka. For others, any DENY refuses, otherwise any ALLOW grants, and no opinion
+at all refuses. The order of the engines does not matter. Finally, an allowed action must fit the token's
+scope, also for super users. An engine that fails or returns the wrong number of answers denies.
 
-Engines cache, and know when their answers become stale. The chain remembers what its `steady` and `settled`
-engines say together, if a stamp tells it when anything has changed, and asks the others each time.
+Engines manage their own caches. If a stamp signals changes, the chain also caches the combined answer of its
+`steady` and `settled` engines. It asks the other engines every time.
 """
 
 from __future__ import annotations
@@ -57,13 +56,13 @@ class Ceiling(Protocol):
 
 
 class DecisionObserver(Protocol):
-    """Hears every decision a request was answered by (see `access`); called on the loop, must be O(1)."""
+    """Receives each decision that answers a request (see `access`). It runs on the loop and must be O(1)."""
 
     def decided(self, subject: Subject, action: Action, decision: Decision) -> None: ...
 
 
 class Unobserved:
-    """A `DecisionObserver` for whom nothing is worth keeping."""
+    """A `DecisionObserver` that ignores all decisions."""
 
     def decided(self, subject: Subject, action: Action, decision: Decision) -> None:
         return
@@ -71,7 +70,7 @@ class Unobserved:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """A decision and what every engine said, super users and a token's scope included where they speak."""
+    """A decision with the verdict of every engine, and of super users and token scope where they apply."""
 
     subject: Subject
     action: Action
@@ -86,13 +85,13 @@ EngineFailed = Callable[[str, Exception], None]
 class AuthorizerChain:
     """Itself an `Authorizer`. `engines` maps the name an engine has in the configuration to the engine.
 
-    `stamp` gives a value that differs after any change of rules, roles, users, policies or topics, and in
-    another hour where policies ask for the time; `version` rises when it does. An engine with a true
-    attribute `steady` answers by nothing but the subject's key, the action and what the stamp covers; one
-    with a true attribute `settled` by all of the subject, the action and what the stamp covers.
+    `stamp` gives a value that differs after any change of rules, roles, users, policies or topics, and every
+    hour if policies use the time; `version` rises when it does. An engine with a true attribute `steady`
+    depends only on the subject's key, the action and what the stamp covers; one with a true attribute
+    `settled` on the whole subject, the action and what the stamp covers.
 
-    `super_users` are principals as text. A dictionary, with the decision about each, is looked at as it is
-    now: whoever gave it may change it.
+    `super_users` are principals as text. If it is a dictionary with a decision for each, it is not copied, so
+    the caller may change it later.
     """
 
     def __init__(
@@ -128,7 +127,7 @@ class AuthorizerChain:
 
     @property
     def version(self) -> int:
-        """Rises whenever an answer may have become another."""
+        """Increases whenever an answer may have changed."""
         self._refresh()
         return self._version
 
@@ -162,7 +161,7 @@ class AuthorizerChain:
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
         """Whether the operation is allowed on some resource of the type (KIP-679).
 
-        Engines are asked each for itself, so an ALLOW of one and a DENY of another about the same single name
+        Engines are asked separately, so an ALLOW of one and a DENY of another about the same single name
         count as allowed here; the name itself is still denied when it is used.
         """
         passes = self.super_users.get(subject.key[0])
@@ -205,12 +204,12 @@ class AuthorizerChain:
         if known is None:
             known = self._of_another(who)
         operation, resource_type, name = action
-        # One number for both: members of an Enum are hashed by Python code, which would take half the time.
+        # Pack both into one number. Hashing Enum members runs Python code and would take half the time.
         key = (name, resource_type << 8 | operation)
         decision = known.get(key)
         if decision is None:
             decision = self._combined(self._lasting, subject, action)
-            # Not what an engine's failure denied.
+            # Do not cache a denial caused by an engine's failure.
             if (decision.verdict is not _DENY or decision.rule) and len(name) <= NAME_CHARACTERS_KEPT:
                 if len(known) >= KNOWN_OF_ONE_MAX:
                     self._known_count -= len(known)
@@ -220,7 +219,7 @@ class AuthorizerChain:
         return decision
 
     def _of_another(self, who: tuple[object, ...]) -> dict[tuple[str, int], Decision]:
-        """Where decisions about somebody new are remembered; counts as one, for clients choose their ids."""
+        """Create the cache of a new subject. It counts as an entry, because clients choose their ids."""
         self._count()
         made = self._known[who] = {}
         return made
@@ -231,10 +230,9 @@ class AuthorizerChain:
         self._known_count += 1
 
     def _unless_denied(self, subject: Subject, action: Action, granted: Decision) -> Decision:
-        """What is granted already, unless an engine that is asked each time denies it.
+        """Return the existing grant unless an uncached engine denies it.
 
-        The way of nearly every request where an engine of somebody else's is asked, so written out:
-        `_combined` takes 1 µs more.
+        With a third-party engine nearly every request takes this path, and `_combined` takes 1 µs more.
         """
         actions = (action,)
         for name, engine in self._others:
@@ -257,9 +255,7 @@ class AuthorizerChain:
         action: Action,
         known: Decision | None = None,
     ) -> Decision:
-        """What `combine` says of `known` and what these engines say, without building what a single grant
-        does not need.
-        """
+        """Like `combine` for `known` and these engines' answers, but with less work for a single grant."""
         actions = (action,)
         granted = known if known is not None and known.allowed else None
         asked = [known] if known is not None and granted is None else []
@@ -315,7 +311,7 @@ class AuthorizerChain:
         except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
             self._engine_failed(name, error)
             return _failed(name, error)
-        # An engine of somebody else's may give anything, whatever its signature says.
+        # A third-party engine may return anything, whatever its signature says.
         known: object = answer
         return answer if isinstance(known, Decision) else _no_answer(name)
 
@@ -358,5 +354,5 @@ def _no_answer(name: str) -> Decision:
 
 
 def _failed(name: str, error: Exception) -> Decision:
-    # The type only: an exception's text may repeat what it was given.
+    # Report only the type, because an exception's text may repeat its input.
     return Decision.deny(f"{name} failed: {type(error).__name__}", engine=name)

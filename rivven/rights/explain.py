@@ -1,7 +1,7 @@
-"""Why somebody may or may not do something, what would change it, and who else may.
+"""Explains why an action is allowed or denied, what would change that, and who else may do it.
 
-Asks the chain that decides requests, so an explanation is what would happen now. Pure; nothing here reports
-to the observer: explaining is no use of a right.
+It asks the live chain, so an explanation shows what would happen now. It does no I/O and does not report to
+the observer, because an explanation does not use a permission.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Remedy(Struct, frozen=True):
 
 
 class Account(Struct, frozen=True):
-    """The explanation of one operation. `denials` are all denials in the way, `remedies` only without any."""
+    """The explanation of one operation. It lists all `denials`, and has `remedies` only if there are none."""
 
     explanation: Explanation
     denials: tuple[Decision, ...]
@@ -96,7 +96,7 @@ def parse_question(action: str, resource: str) -> list[Action]:
 
 
 class Explainer:
-    """Answers about the chain in force."""
+    """Explains the decisions of the live chain."""
 
     def __init__(
         self, chain: AuthorizerChain, roles: RoleDirectory, users: LocalUsers, rules: AclSource
@@ -107,9 +107,8 @@ class Explainer:
         self._rules = rules
 
     def subject(self, member: str, host: str = "", groups: tuple[str, ...] = ()) -> Subject:
-        """``user:x`` with the groups it has here and `groups`, or some member of ``group:g``, as it would
-        come in over TLS. Raises WordError.
-        """
+        """The subject for ``user:x`` with its local groups and `groups`, or for a member of ``group:g``, as
+        if it connected over TLS. Raises WordError."""
         principal = Principal.parse(parse_member(member))
         if principal.kind == "Group":
             return Subject(
@@ -177,9 +176,8 @@ class Explainer:
     # -- everybody -------------------------------------------------------------------------------------------
 
     def candidates(self) -> list[str]:
-        """Whom to ask about for `holds`: users, and whom rules, bindings and policies name, in order.
-        ``user:*`` stands for everybody.
-        """
+        """The principals to pass to `holds`, in order: the users, and those named in rules, bindings and
+        policies. ``user:*`` stands for everybody."""
         found = {f"user:{name}": None for name in self._users.names()}
         found |= {_word(principal): None for principal in self._chain.super_users}
         found |= {_word(binding.member): None for binding in self._roles.bindings()}
@@ -277,7 +275,7 @@ def _breadth(rule: AclBinding) -> int:
 
 
 def _shortest_action(action: Action) -> str | None:
-    """The word that grants the operation on the type and the least beside it."""
+    """The action that grants the operation on the type and the fewest other operations."""
     word = TYPE_WORDS.get(action.resource_type, "")
     found = [
         (len(by_type[word]), verb)
@@ -293,7 +291,7 @@ def _shortest_action(action: Action) -> str | None:
 
 
 def _member(subject: Subject) -> str:
-    """The subject as rules are given to it."""
+    """The name under which rules are granted to the subject."""
     if subject.principal.name == _NOBODY and subject.groups:
         return f"group:{subject.groups[0]}"
     return f"user:{subject.principal.name}"

@@ -1,4 +1,4 @@
-"""The Cedar policies of one broker: read before it starts, followed while it runs."""
+"""Loads a broker's Cedar policies before it starts, and watches them while it runs."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def open_policies(
     observer: ReloadObserver,
     clock: Clock,
 ) -> PolicyStore | None:
-    """The policies the section `key` names, None when it names none; policies that name a role which is not
-    among `roles` are warned about, where they are known. Raises StartFailed."""
+    """The policies that section `key` configures, or None. If `roles` is given, a policy that names any other
+    role causes a warning. Raises StartFailed."""
 
     def known() -> dict[str, frozenset[str]]:
         return {} if roles is None else {ROLE: frozenset(role.name for role in roles.roles())}

@@ -1,4 +1,4 @@
-"""The roles of one broker: built-in, of the roles file - read again when it changes - and of the metadata."""
+"""Combines a broker's built-in roles with those of the metadata and of the watched roles file."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class RolesFile:
             ) from None
 
     def reload(self) -> None:
-        """Take over a changed file, if it can be used."""
+        """Load the changed file if it is valid."""
         try:
             roles = self._load()
         except ValueError as error:

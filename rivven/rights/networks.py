@@ -1,6 +1,6 @@
 """Which addresses may connect at all: the broker's allowlist and each listener's own networks.
 
-Pure. It knows addresses, not identities; whoever is refused here never gets a byte.
+It checks addresses, not identities, and does no I/O. Nothing is sent to a refused peer.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def parse_network(text: str) -> Network:
 
 
 class AllowedNetworks:
-    """An address must be in one network of every group that is given; no groups allow everybody."""
+    """An address must be in a network of every given group. Without groups, all addresses are allowed."""
 
     def __init__(self, groups: Iterable[Iterable[str]]) -> None:
         self._groups = [[parse_network(text) for text in group] for group in groups]

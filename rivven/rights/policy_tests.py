@@ -1,4 +1,4 @@
-"""Tests of policies and roles, as people write them in YAML, and what comes of them.
+"""Parses and runs YAML tests of policies and roles.
 
     tests:
       - name: shipping reads orders            # optional
@@ -46,7 +46,8 @@ class TestsRefused(ValueError):
 
 
 class PolicyTest(Struct, frozen=True):
-    """One test: every question must be allowed for `allowed`, some refused for not."""
+    """One test. If `allowed` is true, every question must be allowed; otherwise at least one must be
+    denied."""
 
     name: str
     questions: tuple[Question, ...]
@@ -54,7 +55,7 @@ class PolicyTest(Struct, frozen=True):
 
 
 class Result(Struct, frozen=True):
-    """What came of a test. `reason` is the decision's, or says what the test leaves open."""
+    """A test's result. `reason` comes from the decision, or says what the test leaves unspecified."""
 
     name: str
     passed: bool

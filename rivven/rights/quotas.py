@@ -1,7 +1,7 @@
 """Which quota applies to whom, and how long somebody over it must wait (KIP-13, 55, 124, 599, 612).
 
-Pure: limits and times come in, waits go out. Nobody is refused: whoever used more than its share waits until
-the share has caught up. Sleeping, closing and the fields of answers are the callers' business.
+Nothing is refused: a client that exceeds its quota waits until its allowance has recovered. This module only
+computes the delay. The callers sleep, close connections and fill in the responses.
 
 Kafka's order of precedence, for each key by itself: (user, client), (user, any client), user, (any user,
 client), (any user, any client), any user, client, any client. The level that applies also says who shares
@@ -78,7 +78,7 @@ class _Allowance:
 
 
 class Allowances:
-    """Token buckets that may go into debt: the debt is what somebody waits for."""
+    """Token buckets that may go into debt. A client waits until the debt is repaid."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[str, ...], _Allowance] = OrderedDict()
@@ -86,8 +86,7 @@ class Allowances:
     def use(self, key: tuple[str, ...], rate: float, burst: float, amount: float, now: float) -> float:
         """Take `amount`; returns the seconds until the allowance is out of debt (0 = go on).
 
-        With another rate it starts anew: whoever changes a quota forgives the debt under the old one, and
-        nobody else's.
+        A changed rate resets this bucket and cancels its debt. Other buckets are not affected.
         """
         known = self._known
         bucket = known.get(key)

@@ -1,7 +1,7 @@
-"""Roles as an `Authorizer`, and the scopes of tokens, which are written in the same words.
+"""Implements roles as an `Authorizer`, and token scopes, which use the same syntax.
 
-Roles only allow. A subject is asked about its own roles only, so the roles of others cost nothing. A scope
-is a ceiling: it takes away and never gives.
+Roles can only allow. Only the subject's own roles are checked, so other roles cost nothing. A scope restricts
+permissions and never grants any.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Recorded decisions put to a candidate: what would be the same, what would change, and what cannot be told.
+"""Replays recorded decisions against a candidate, and reports each as the same, changed or unknown.
 
-Pure. It must not read audit logs (the command does); it is given what a line says.
+It does no I/O. The command reads the audit logs and passes in the content of each line.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SAME, CHANGES, CANNOT_TELL = "same", "changes", "cannot tell"
 
 @dataclass(frozen=True, slots=True)
 class Recorded:
-    """One audited decision: `count` times the same. `engine` is who decided."""
+    """An audited decision that occurred `count` times. `engine` is the engine that made it."""
 
     question: Question
     allowed: bool
@@ -52,9 +52,9 @@ class Replay:
     """How often each attribute was missing."""
 
     def take(self, recorded: Recorded) -> str:
-        """Put one recorded decision to the candidate; its outcome."""
+        """Replay one recorded decision against the candidate and return the outcome."""
         if recorded.engine in (SUPER_USERS, SCOPE):
-            # Super users pass whatever rules say; what a scope cut off stays cut off.
+            # Rules affect neither super users nor a denial by a token's scope.
             return self._count(recorded, SAME, None)
         answer = self.candidate.ask(recorded.question)
         if answer.decision is None:

@@ -1,4 +1,4 @@
-"""The one door to the optional package `cedarpy`, opened when policies are first needed.
+"""Wraps the optional package `cedarpy`, which is imported when policies are first needed.
 
 Everything handed over and returned is text or an opaque handle. It must not decide anything.
 """
@@ -18,7 +18,7 @@ REASON_MAX = 500
 
 
 class CedarMissing(Exception):
-    """The package is not installed; one line."""
+    """The package is not installed. The message is one line."""
 
 
 class CedarRefused(Exception):
@@ -105,13 +105,13 @@ def as_json(entities: list[dict[str, Any]]) -> str:
 
 
 def ask(policies: Any, request: dict[str, Any], entities: Any) -> tuple[bool, list[str], list[str]]:
-    """One question: (allowed, ids of the determining policies, errors). Raises ValueError."""
+    """Evaluate a request: (allowed, ids of the determining policies, errors). Raises ValueError."""
     answer = cedarpy().is_authorized(request, policies, entities)
     diagnostics = answer.diagnostics
     return answer.allowed, diagnostics.reasons, diagnostics.errors
 
 
 def one_line(error: object) -> str:
-    """Text of a foreign error without line breaks, cut: some repeat what they are about."""
+    """A library's error as one line. It is truncated, because some errors repeat their input."""
     text = " ".join(str(error).split())
     return text if len(text) <= REASON_MAX else text[:REASON_MAX] + "..."

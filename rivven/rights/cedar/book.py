@@ -1,5 +1,4 @@
-"""Policies that belong together: parsed once, validated strictly, each known by its ``@id`` and the line it
-stands on.
+"""Parses and strictly validates a set of policies, and records the ``@id`` and the line of each.
 
 Pure: texts in, a `PolicyBook` out. It must not read files: see `policies`.
 """
@@ -75,12 +74,12 @@ class Policy:
 
     @property
     def place(self) -> str:
-        """Where it stands, as ``file:line``."""
+        """The policy's location, as ``file:line``."""
         return f"{self.file}:{self.line}"
 
     @property
     def rule(self) -> str:
-        """How a decision names it: its id and where it stands."""
+        """The policy's id and location, as shown in a decision."""
         return f"{self.id} ({self.place})"
 
     @cached_property
@@ -113,7 +112,7 @@ class PolicyBook:
 
     @cached_property
     def context(self) -> frozenset[str]:
-        """The attributes of the context some policy speaks about."""
+        """The context attributes that any policy refers to."""
         found = frozenset[str]().union(*(policy.mentions.context for policy in self.policies.values()))
         return frozenset(CONTEXT) if "*" in found else found
 
@@ -170,7 +169,7 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
 
 
 def _same_number(file: str, content: str, number: int, problems: list[PolicyProblem]) -> None:
-    """Cedar must find as many policies in the whole file: one that were lost here could be a forbid."""
+    """Check that Cedar counts the same number of policies in the file. A lost one could be a forbid."""
     try:
         whole = binding.count_policies(content)
     except binding.CedarRefused as error:

@@ -54,7 +54,7 @@ class NoRoles:
 
 
 class Rules:
-    """A book made ready to answer. Compiling takes 0.1 ms per policy: not on the loop while it serves."""
+    """Compiled policies. Compiling takes 0.1 ms per policy, so keep it off a serving event loop."""
 
     def __init__(self, book: PolicyBook) -> None:
         actions = binding.action_entities(book.schema)
@@ -87,9 +87,9 @@ class Rules:
         return _SILENT
 
     def on_some(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether scopes leave some resource of the type on which it is permitted; no resource is tried.
+        """Whether the policies' scopes permit the operation on some resource of the type. None is tried.
 
-        Says yes too often rather than too seldom: a condition on the resource counts as fulfilled.
+        It errs towards yes, because a condition on the resource counts as fulfilled.
         """
         outcome = self._blindly(asker, operation, resource_type)
         if outcome.errors:
@@ -106,7 +106,7 @@ class Rules:
 
     def _blindly(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Outcome:
         outcome = self.blind.evaluate(asker, operation, resource_type, "")
-        # The resource used in the end may be out of reach of a permit that fails, never of a forbid in here.
+        # A failing permit may not apply to the resource used later, but these forbids always do.
         policies = self.book.policies
         outcome.errors = [
             (name, reason)
@@ -118,7 +118,7 @@ class Rules:
     def refusals(
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> list[Decision]:
-        """What `exactly` finds first, and everything else that refuses: what failed, and every forbid."""
+        """All denials, starting with that of `exactly`: every failed policy and every matching forbid."""
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
         failed = [self._failed(Outcome(errors=[error])) for error in sorted(outcome.errors)]
         return [
@@ -145,12 +145,12 @@ class Rules:
 
 
 def implying(operation: Operation, resource_type: ResourceType) -> list[Operation]:
-    """The operations whose permission carries this one with it on the type."""
+    """The operations whose permission implies this one on the resource type."""
     return [other for other in IMPLYING.get(operation, ()) if is_valid(other, resource_type)]
 
 
 class _Memory:
-    """Answers of one state of policies, roles and hour."""
+    """The cached answers for one state of the policies, the roles and the hour."""
 
     def __init__(self, rules: Rules, memberships: Memberships, now_ms: int) -> None:
         self.rules = rules
@@ -200,11 +200,11 @@ class _Memory:
         try:
             return decide(self.asker(key))
         except ValueError:
-            # Names that are no text (lone surrogates) cannot be asked about, so nothing permits them.
+            # Cedar cannot evaluate names with lone surrogates, so they are denied.
             return Decision.deny("the policy engine cannot take these names", engine=ENGINE)
 
     def asker(self, key: tuple[Any, ...]) -> Asker:
-        """Who asks, from what `key` makes of a subject."""
+        """Build the `Asker` from a subject's `key`."""
         _kind, user, groups, scope, *values = key
         told = dict(zip(self._mentioned, values, strict=True))
         context = context_of({**told, **time_of(self.hour)})
@@ -212,7 +212,7 @@ class _Memory:
 
 
 def context_of(known: Mapping[str, Any]) -> Json:
-    """The context in Cedar's JSON, from the attributes that are known; an address that is none is not."""
+    """The known attributes as a context in Cedar's JSON. An invalid address is omitted."""
     context = dict(known)
     if "address" in context:
         address = context.pop("address")
@@ -273,7 +273,7 @@ class CedarAuthorizer:
         return memory.rules.refusals(memory.asker(memory.key(subject)), *action)
 
     def about(self, subject: Subject) -> list[Policy]:
-        """The policies whose scope lets them speak about a subject."""
+        """The policies whose scope can match a subject."""
         if subject.principal.kind != USER:
             return []
         memory = self._current()

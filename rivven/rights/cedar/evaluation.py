@@ -1,10 +1,10 @@
-"""Asks the Cedar engine about one request, with no more policies than can matter to it.
+"""Evaluates a request with Cedar, using only the policies that can match it.
 
-Policies are filed by the principal, the resource and the actions their scope names. Cedar joins policies as a
-plain "or" (any forbid, else any permit), so asking each file that can match and joining the answers is the
-same as asking all policies at once, and the cost of a question does not grow with the policies of others.
+Policies are grouped by the principal, resource and actions of their scope. In Cedar any forbid wins, and
+otherwise any permit. Combining the answers of the matching groups therefore gives the same result as
+evaluating all policies, and unrelated policies add no cost.
 
-It must not remember answers (`engine` does), nor know files of policies.
+It must not cache answers (`engine` does) or read policy files.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ _Principal = tuple[str, tuple[str, ...], tuple[str, ...], tuple[str, ...] | None
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """Who asks and how: a user's name, its groups, roles and scope, and the context in Cedar's JSON.
+    """A user's name, groups, roles and scope, and the request's context in Cedar's JSON.
 
-    An attribute that is not known is left away: a policy that reads it fails, and failing denies.
+    Unknown attributes are omitted. A policy that reads one fails, which denies the request.
     """
 
     user: str
@@ -45,7 +45,7 @@ class Asker:
 
     @property
     def uids(self) -> list[Uid]:
-        """The entities the principal is or is in."""
+        """The principal's own entity and the entities that it is a member of."""
         groups = [(GROUP, group) for group in self.groups]
         return [(USER, self.user), *groups, *((ROLE, role) for role in self.roles)]
 
@@ -64,7 +64,7 @@ class Outcome:
 
 
 class Compiled:
-    """Policies compiled together; the same object wherever the same policies can speak."""
+    """Policies compiled together. Requests that match the same policies share one object."""
 
     __slots__ = ("handle",)
 
@@ -97,7 +97,7 @@ def _compile_file(policies: Mapping[str, Json]) -> _File:
 
 
 def _names(actions: tuple[Uid, ...] | None, action: str) -> bool:
-    """Whether a scope can mean the action: a group of actions, of a schema of one's own, may."""
+    """Whether a scope can match the action. An action group of a custom schema may match it."""
     return actions is None or any(name == action or name not in _PLAIN for _type, name in actions)
 
 
@@ -149,7 +149,7 @@ class Evaluator:
     def reached(
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> tuple[Compiled, ...]:
-        """The policies that can speak about one action; the same ones are the same objects."""
+        """The policies that can match an action. Equal sets of policies are the same objects."""
         kind = RESOURCES[resource_type]
         found, question = [], (ACTIONS[operation], kind)
         for principal in (None, *dict.fromkeys(asker.uids)):

@@ -1,5 +1,5 @@
-"""What a policy is about, read from Cedar's JSON form: its scope, what its conditions mention, its shadow
-without a resource.
+"""Reads from a policy's JSON form its scope, what its conditions refer to, and its effect when no resource is
+named.
 
 Pure: values in, values out. It must not evaluate anything.
 """
@@ -17,7 +17,7 @@ Uid = tuple[str, str]
 
 
 class Constraint(Struct, frozen=True):
-    """What the scope asks of the principal or the resource; both None: anything."""
+    """The scope's constraint on the principal or the resource. If both fields are None, anything matches."""
 
     kind: str | None = None
     """The entity type it must have."""
@@ -36,7 +36,7 @@ class Constraint(Struct, frozen=True):
 
 
 class Mentions(Struct, frozen=True):
-    """What the conditions of a policy speak about."""
+    """What the conditions of a policy refer to."""
 
     context: frozenset[str]
     """Attributes of the context, ``*`` for the context as a whole."""
@@ -117,8 +117,8 @@ def unconditional(policy: Json) -> bool:
 def without_resource(policy: Json) -> Json | None:
     """What a policy says about *some* resource of a type, without naming one.
 
-    A permit may apply wherever its scope and those of its conditions that do not look at the resource let it;
-    a forbid applies to all only if neither its scope nor a condition looks at one, else None.
+    A permit keeps its scope and the conditions that do not read the resource. A forbid applies to all
+    resources only if neither its scope nor a condition depends on one; otherwise the result is None.
     """
     resource = constraint_of(policy["resource"])
     blind = [c for c in policy["conditions"] if not _looks_at_resource(c["body"])]

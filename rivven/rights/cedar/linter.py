@@ -1,8 +1,7 @@
-"""What is wrong with policies that Cedar itself accepts: errors are refused, warnings told.
+"""Finds mistakes in policies that Cedar accepts. Errors reject the policies; warnings are reported.
 
-Pure. Error: a forbid that nothing narrows; it overrides every permit there is or will be. Warnings: an entity
-nobody knows, which no request will ever match; a permit that reads the client id, which every client chooses
-for itself.
+An unrestricted forbid is an error, because it overrides every permit. An unknown entity gets a warning,
+because no request will match it. So does a permit that reads the client id, which clients choose freely.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _EVERY_ACTION = {ACTIONS[operation] for operations in VALID_OPERATIONS.values() 
 
 
 class Finding(Struct, frozen=True):
-    """One thing the linter has to say about a policy."""
+    """An error or a warning about a policy."""
 
     level: Literal["error", "warning"]
     policy: Policy
@@ -31,7 +30,7 @@ class Finding(Struct, frozen=True):
 
     @property
     def problem(self) -> PolicyProblem:
-        """The same as a reason for refusal."""
+        """The finding as a reason to reject the policies."""
         return PolicyProblem(self.policy.file, self.policy.line, self.reason, self.policy.id)
 
     def __str__(self) -> str:

@@ -1,10 +1,9 @@
-"""Keeps what the Cedar engine is given shallow: it walks expressions by recursion, and one that is deep
-enough ends the process.
+"""Limits the depth of expressions, because Cedar is recursive and a deep one crashes the process.
 
-Pure. Real nesting above a limit is refused. Chains of ``||`` and ``&&`` only look long: they are trees that
-lean to the left, as deep as they have members. Brackets that halve them, again and again, mean the same (both
-are associative, errors and what is not evaluated included), and the depth is the logarithm. It must not
-understand a policy beyond its brackets and operators: Cedar's own parser does.
+Nesting above a limit is refused. A chain of ``||`` or ``&&`` parses as a tree that is as deep as the chain is
+long, so brackets are added to balance it to logarithmic depth. The meaning is unchanged, because both
+operators are associative, also for errors and short-circuiting. This module reads only brackets and
+operators, and leaves the rest to Cedar's parser.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ class NestedTooDeep(ValueError):
 
 @dataclass(slots=True)
 class _Bracket:
-    """What has been read since a bracket opened: finished text, and the expression that is being read as
-    alternatives of conditions of text."""
+    """The text read since a bracket opened: the finished part, and the current expression as a list of
+    alternatives, each of which is a list of conditions."""
 
     text: list[str] = field(default_factory=list)
     alternatives: list[str] = field(default_factory=list)
@@ -90,7 +89,7 @@ def shallow(policy: str) -> str:
         elif text == "&&":
             last.end_condition()
         elif text in (",", ":", ";", "if", "then", "else"):
-            # Between these stands one whole expression.
+            # These tokens delimit a whole expression.
             last.end_expression()
             last.text.append(text)
             last.ifs = last.ifs + 1 if text == "if" else 0 if text in ",;" else last.ifs
@@ -117,7 +116,7 @@ def shallow(policy: str) -> str:
 
 
 def check_schema(schema: str) -> None:
-    """Raises NestedTooDeep for a schema with records in records, or types in types, without end."""
+    """Raises NestedTooDeep if the records or types of a schema are nested too deeply."""
     depth = declarations = 0
     for token in _TOKEN.finditer(schema):
         text = token.group()
@@ -144,7 +143,7 @@ def check_json(policy: str) -> None:
 
 
 def joined(policy: dict[str, Any]) -> dict[str, Any]:
-    """A policy's JSON form with its many ``when`` and ``unless`` as one: they are a chain too."""
+    """Merge the ``when`` and ``unless`` clauses of a policy's JSON form, because they also form a chain."""
     clauses = policy["conditions"]
     if len(clauses) <= CHAIN_MAX:
         return policy

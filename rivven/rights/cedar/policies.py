@@ -1,7 +1,6 @@
 """Reads a directory of ``*.cedar`` files, or a schema.
 
-A driver of files, synchronous; it runs on a thread when a broker serves. It must not keep anything: see
-`store` for the last good policies.
+It blocks, so a running broker calls it on a thread. It keeps no state; `store` keeps the last valid policies.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ def load_policies(directory: Path, schema: Any) -> PolicyBook:
     """Read, parse and validate a directory.
 
     Raises PoliciesRefused with every problem. A directory without any file is refused: a mount that has gone
-    must not look like a decision to drop all policies. Such a decision is a file with a comment alone.
+    must not look like a decision to drop all policies. To drop them, use a file that has only a comment.
     """
     files = policy_files(directory)
     if not files:

@@ -1,7 +1,7 @@
-"""Cuts the text of a policy file into its statements and knows the line of each.
+"""Splits a policy file into statements and records the line of each.
 
-Pure. Cedar ends every policy with a semicolon, which stands nowhere else but in strings and comments, and a
-comment with a line feed or a carriage return. It must not understand a policy: Cedar's own parser does.
+Every policy ends with a semicolon, which otherwise occurs only in strings and comments. A comment ends with a
+line feed or a carriage return. All further parsing is left to Cedar.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-# Blanks and comments; a string with its escapes; the end of a statement; anything else, as much as is plain.
+# Matches blanks and comments, a string with its escapes, the end of a statement, or a run of other text.
 _TOKEN = re.compile(
     r'(?P<gap>\s+|//[^\r\n]*)|(?P<string>"(?:[^"\\]|\\.)*"?)|(?P<end>;)|(?P<rest>[^\s";/]+|/)', re.DOTALL
 )

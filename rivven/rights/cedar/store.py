@@ -1,7 +1,7 @@
-"""The policies in force: those of a directory as it last was when it could be used.
+"""Holds the policies in force, which are the last valid content of a directory.
 
-A driver. A change is read, parsed, validated and linted on a thread before it counts; what is refused is
-logged and counted, and the policies from before stay. It must not decide anything.
+A change is read, parsed, validated and linted on a thread before it takes effect. A rejected change is logged
+and counted, and the previous policies stay. This module makes no access decisions.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ class PolicyStore:
 
     @property
     def stamp(self) -> tuple[int, int]:
-        """Another value whenever the same question may have another answer: the version, and the hour where
-        policies ask for the time."""
+        """A value that changes whenever an answer may change: the version, and the hour if a policy uses the
+        time."""
         return self.version, self._clock.now_ms() // HOUR_MS if self._rules.timed else 0
 
     async def watch(self) -> None:
@@ -72,7 +72,7 @@ class PolicyStore:
         await self._files.run()
 
     async def look_once(self) -> bool:
-        """One look at the directory; whether it had changed."""
+        """Poll the directory once and return whether it changed."""
         return await self._files.look_once()
 
     def _paths(self) -> list[Path]:

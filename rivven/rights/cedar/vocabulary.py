@@ -1,4 +1,4 @@
-"""How Kafka's words are called in policies, and the schema policies are validated against.
+"""Defines the Cedar names of Kafka's operations and resources, and the schema for validating policies.
 
 Pure. Actions are Kafka's operations in camel case (``Action::"DescribeConfigs"``), resources its resource
 types. The schema is made from the table of valid operations, so that an operation added there is known here.
@@ -87,5 +87,5 @@ def schema_text() -> str:
 
 
 def is_valid(operation: Operation, resource_type: ResourceType) -> bool:
-    """Whether policies can speak about the operation on the type at all."""
+    """Whether policies can refer to the operation on the type at all."""
     return operation in VALID_OPERATIONS.get(resource_type, ())
