@@ -62,7 +62,7 @@ DELETE_ACLS_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_dele
 class AclHandlers:
     """Handles DescribeAcls, CreateAcls and DeleteAcls 1-3.
 
-    `enabled` is whether an authorizer reads the rules; without one they would promise what nobody keeps.
+    `enabled` says whether an authorizer reads the rules. Without one, they would not be enforced.
     """
 
     def __init__(self, metadata: MetadataService, enabled: bool) -> None:
@@ -109,7 +109,7 @@ class AclHandlers:
         async for some in turn.slices(request.creations):
             bindings += map(_binding, some)
         results = [_Created(error_message=None)] * len(bindings)
-        # Denials come first: no moment in between allows more than before or after.
+        # Denials are added first, so that no intermediate state allows too much.
         order = sorted(range(len(bindings)), key=lambda index: bindings[index].permission)
         async for places in turn.slices(order, RULES_AT_ONCE):
             command = CreateAcls(tuple(bindings[index] for index in places))
@@ -141,7 +141,7 @@ class AclHandlers:
             response.filter_results.append(result)
             if turn.over():
                 await turn.next()
-        # Denials go last, as they come first.
+        # Denials are removed last, so that no intermediate state allows too much.
         order = sorted(removed, key=lambda rule: rule.permission, reverse=True)
         async for some in turn.slices(order, RULES_AT_ONCE):
             await self._metadata.submit(RemoveAcls(tuple(some)))

@@ -41,7 +41,7 @@ class Change(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """What became of it, as the client hears it."""
+    """The result of a change, as reported to the client."""
 
     resource: str
     code: int
@@ -57,7 +57,7 @@ class Audited:
     outcomes: Callable[[Any, Any, int], Sequence[Outcome]] = field(repr=False)
 
     def intents(self, context: RequestContext, request: Any) -> Generator[None, None, list[AuditEvent]]:
-        """The events before; empty when the request changes nothing. Yields wherever there may be a pause."""
+        """The events before the handler, if the request changes anything. Yields where it can pause."""
         if getattr(request, "validate_only", False):
             return []
         changes: list[Change] = []
@@ -73,7 +73,7 @@ class Audited:
     def results(
         self, context: RequestContext, request: Any, response: Any
     ) -> Generator[None, None, list[AuditEvent]]:
-        """The events after, as above."""
+        """Like `intents`, for the events after the handler."""
         outcomes: list[Outcome] = []
         count = 0
         for asked, answered in abreast(request, response):
@@ -90,7 +90,7 @@ class Audited:
         return [*events, *self._rest(context, count, "unknown")]
 
     def abandoned(self, context: RequestContext, request: Any) -> list[AuditEvent]:
-        """The events when nobody waited for the answer: what became of the change is not known here."""
+        """The events for a cancelled request, whose result is unknown."""
         (part,) = next(abreast(request, size=CHANGES_MAX))
         changes = self.changes(part, context.api_version)[:CHANGES_MAX]
         reason = "the connection closed before the answer"
@@ -423,8 +423,8 @@ CREATE_DELEGATION_TOKEN = Audited(
 
 
 def token_by_secret(action: str, id_of: Callable[[bytes], str | None]) -> Audited:
-    """RenewDelegationToken and ExpireDelegationToken name a token by its secret, which must not be here:
-    `id_of` finds the id, None for a secret nobody has."""
+    """RenewDelegationToken and ExpireDelegationToken name a token by its secret, which must not be recorded.
+    `id_of` returns the token's id, or None for an unknown secret."""
 
     def named(secret: bytes) -> str:
         return f"delegation-token:{id_of(secret) or 'unknown'}"

@@ -1,9 +1,7 @@
 """ApiVersions (18), SaslHandshake (17) and SaslAuthenticate (36): how a session gets its identity.
 
-Decisions are `identity.sasl`'s; here they become responses, the session takes the identity, and a
-refusal
-is answered after the delay that admission asks for. The log names the precise reason, the client never
-hears it.
+`identity.sasl` decides. This module builds the responses, gives the session its identity, and delays refusals
+as admission requires. The precise reason is logged, but never sent to the client.
 """
 
 from __future__ import annotations
@@ -96,7 +94,7 @@ class AuthenticationHandlers:
         return m.SaslHandshakeResponse(error_code=code, mechanisms=mechanisms)
 
     async def sasl_authenticate(self, context: RequestContext, request: Any) -> Any:
-        """One token; the answer carries the next one, the identity's lifetime, or the one refusal text."""
+        """Handle one token. The answer has the next token, the session's lifetime, or a uniform refusal."""
         session = context.session
         exchange = session.exchange
         if exchange is None:
@@ -117,7 +115,8 @@ class AuthenticationHandlers:
         return response
 
     async def raw_token(self, session: Session, token: bytes) -> list[bytes | bytearray | memoryview]:
-        """One bare token after a handshake v0: the bare answer. Raises ProtocolError to close on refusal."""
+        """Answer a bare token after a v0 handshake. A refusal raises ProtocolError to close the
+        connection."""
         exchange = session.exchange
         assert exchange is not None
         step = await self._step(session, exchange, token, self._clock.now_ms())
@@ -134,7 +133,7 @@ class AuthenticationHandlers:
             outcome = await step.outcome()
             step = exchange.conclude(outcome, self._clock.now_ms())
         if isinstance(step, Challenge) and step.failure:
-            # Many clients hang up at such a challenge: what they tried counts now.
+            # Many clients disconnect at this challenge, so the attempt is counted now.
             await self._report(session, exchange, step.failure)
         return step
 
@@ -184,12 +183,12 @@ class AuthenticationHandlers:
 
 
 class CertificateIdentities:
-    """What the client certificate of a connection, which the handshake has verified, means for its session.
+    """Applies a client certificate, which the handshake has verified, to the connection's session.
 
-    On a listener without SASL the certificate is the identity, and who shows none (``client_auth:
-    optional``) is anonymous. With SASL it only has to be good: SASL says who is there, until the
-    certificate's end at most, or that of an authority above it. Its chain must be trusted by what is in force
-    when the handshake is done, and for as long as the connection lives.
+    Without SASL, the certificate is the identity, and a client without one (``client_auth: optional``) is
+    anonymous. With SASL, it only has to be valid: SASL gives the identity, which lasts at most until a
+    certificate in the chain expires. The chain must be trusted when the handshake completes, and for as long
+    as the connection is open.
     """
 
     def __init__(
@@ -244,7 +243,7 @@ class CertificateIdentities:
         )
 
     def refuse(self, session: Session, reason: str) -> None:
-        """The handshake failed because of the certificate, or because there is none: a login that failed."""
+        """Record a failed login for a handshake with a bad or missing certificate."""
         self._metrics.authentication_failed(CERTIFICATE_MECHANISM)
         session.refuse(CERTIFICATE_MECHANISM, reason)
 

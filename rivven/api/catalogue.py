@@ -41,7 +41,7 @@ class HandlerSet(Struct, frozen=True):
     metadata: metadata.MetadataHandler
     find_coordinator: groups.FindCoordinatorHandler
     group_admin: groups.GroupAdminHandlers
-    groups: groups.GroupHandlers  # last of its module: the field hides the name
+    groups: groups.GroupHandlers  # This field hides the module, so it must be its last use.
     group_offsets: group_offsets.GroupOffsetHandlers
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers

@@ -84,7 +84,7 @@ ALTER_PARTITION_REASSIGNMENTS_RULES = (
 LIST_PARTITION_REASSIGNMENTS_RULES = (
     Require(Operation.DESCRIBE, ResourceType.CLUSTER, denied=_list_reassignments_failed),
 )
-DESCRIBE_CLUSTER_RULES = (Filter(),)  # addresses are no secret from the authenticated; operations are
+DESCRIBE_CLUSTER_RULES = (Filter(),)  # Any logged-in client may see addresses, but not operations.
 
 
 class ClusterHandlers:
@@ -183,7 +183,7 @@ class ClusterHandlers:
         return response
 
     async def alter_partition_reassignments(self, context: RequestContext, request: Any) -> Any:
-        """Only "where it already is" can be honoured; cancelling finds nothing under way."""
+        """Only the current assignment is accepted, and there is never a reassignment to cancel."""
         response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), this_turn()
         for topic in request.topics:
             results = []
@@ -208,5 +208,5 @@ class ClusterHandlers:
             raise RivvenError(f"the only broker is {self._node_id}", ErrorCode.INVALID_REPLICA_ASSIGNMENT)
 
     async def list_partition_reassignments(self, _context: RequestContext, _request: Any) -> Any:
-        """None is ever under way."""
+        """The list is always empty on a single node."""
         return m.ListPartitionReassignmentsResponse(error_message=None)

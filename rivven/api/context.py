@@ -12,7 +12,7 @@ from rivven.rights.authorizer import Subject
 
 @dataclass(slots=True)
 class RequestContext:
-    """One request: its header, who asks, and the `access` that handlers with a `Filter` rule ask."""
+    """A request's header and caller, and the `access` that handlers with a `Filter` rule must check."""
 
     api_key: int
     api_version: int
@@ -26,11 +26,10 @@ class RequestContext:
 
     @property
     def request_id(self) -> str:
-        """An id for the audit trail: the session's, which no other of this process has, and the client's
-        number."""
+        """An id for the audit trail: the session id, unique in this process, and the correlation id."""
         return f"req-{self.session.id}-{self.correlation_id}"
 
     @property
     def subject(self) -> Subject | None:
-        """Who asks."""
+        """The caller."""
         return self.access.subject

@@ -50,8 +50,8 @@ ALTER_USER_SCRAM_CREDENTIALS_RULES = (Require(Operation.ALTER, ResourceType.CLUS
 class CredentialHandlers:
     """Handles DescribeUserScramCredentials 0 and AlterUserScramCredentials 0.
 
-    Users of the users file are described like others and changed by nobody but the file. `min_iterations` is
-    the least that may be stored (``auth.scram.min_iterations``).
+    Users from the users file are described like others, but can be changed only in that file.
+    `min_iterations` is the lowest count that may be stored (``auth.scram.min_iterations``).
     """
 
     def __init__(self, metadata: MetadataService, users: Users, min_iterations: int = ITERATIONS_MIN) -> None:
@@ -119,13 +119,13 @@ class CredentialHandlers:
         return user.mechanisms if user is not None else ()
 
     def _refusal(self, change: Any) -> RivvenError | None:
-        """Why a change cannot be, as far as the metadata does not know; None when it decides."""
+        """The reason to refuse a change, or None to leave the decision to the metadata."""
         if self._users.in_file(change.name):
             return RivvenError(
                 "the user is in the users file and changed there", ErrorCode.UNACCEPTABLE_CREDENTIAL
             )
         iterations = getattr(change, "iterations", None)
-        if iterations is None:  # a deletion, also of names that were not refused once
+        if iterations is None:  # Deleting also works for names that are no longer allowed.
             return None
         try:
             check_user_name(change.name)

@@ -66,7 +66,7 @@ class DelegationTokenHandlers:
         self._expiry_ms = expiry_ms
 
     def id_of_secret(self, secret: bytes) -> str | None:
-        """The id of the token with this secret, ended or not; for the audit trail."""
+        """The id of the token with this secret, even if it has expired, for the audit trail."""
         return self._tokens.id_of(secret)
 
     async def create_delegation_token(self, context: RequestContext, request: Any) -> Any:
@@ -106,7 +106,7 @@ class DelegationTokenHandlers:
         )
 
     async def renew_delegation_token(self, context: RequestContext, request: Any) -> Any:
-        """Move a token's expiry to a period from now, never beyond its end.
+        """Move a token's expiry to a period from now, but not beyond its maximum lifetime.
 
         As with Kafka the default period is also the longest.
         """
@@ -117,7 +117,7 @@ class DelegationTokenHandlers:
         return m.RenewDelegationTokenResponse(expiry_timestamp_ms=token.expires_at_ms)
 
     async def expire_delegation_token(self, context: RequestContext, request: Any) -> Any:
-        """End a token after a period, or now when it is negative."""
+        """Expire a token after a period, or now if the period is negative."""
         requester = self._requester(context)
         period_ms = min(request.expiry_time_period_ms, PERIOD_MAX_MS)
         token = await self._tokens.expire(request.hmac, requester, period_ms)
@@ -142,7 +142,7 @@ class DelegationTokenHandlers:
         return m.DescribeDelegationTokenResponse(tokens=shown)
 
     def _requester(self, context: RequestContext) -> Principal:
-        """Who asks, as itself. Raises RivvenError on sessions that may not manage tokens (64)."""
+        """The caller's own principal. Raises RivvenError (64) if the session may not manage tokens."""
         context.access.about_oneself()
         subject = context.session.subject
         if subject is None or not may_manage_tokens(subject, context.session.credential):

@@ -278,8 +278,8 @@ class Dispatch:
         return call
 
     def _opened(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
-        """The call without its request, and where in the frame that begins; None for an ApiVersions request
-        that is too new."""
+        """The call, not yet decoded, and the position of its body in the frame. Returns None for an
+        ApiVersions request that is too new."""
         header, position = parse_request_header(frame)
         if header.api_key == ApiKey.API_VERSIONS and header.api_version > APIS[ApiKey.API_VERSIONS].max:
             return None, position
@@ -314,16 +314,16 @@ class Dispatch:
                 usage.busy_s = busy_s
 
     def holds_back(self, resume: Callable[[], None]) -> bool:
-        """Whether no request may begin now, because the audit trail must take what is queued first
-        (``audit.overflow: block``); then `resume` is called when it has."""
+        """Whether requests must wait for the audit queue to drain (``audit.overflow: block``). If so,
+        `resume` is called when it has room."""
         if self._trail is None or not self._trail.congested:
             return False
         self._trail.when_room(resume)
         return True
 
     async def perform(self, call: KafkaRequest) -> Any:
-        """Run the handler of a call and return its response struct. Of Produce only long requests come here;
-        their response may be None."""
+        """Run the handler of a call and return its response struct. A Produce comes here only if it is long,
+        and its response may be None."""
         if call.refused is not None:
             code = DENIED_CODES[call.refused.resource_type]
             work = call.turn.through(_refusing(call, call.refused.denied, code))
@@ -334,7 +334,7 @@ class Dispatch:
         return await (work if call.usage is None else Timed(work, call.usage))
 
     async def _produced(self, call: KafkaRequest) -> Any:
-        """Begin a long Produce a piece after the other, in its order, then wait for all answers."""
+        """Start the pieces of a long Produce in order, then wait for all answers."""
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[Any]] = []
         for piece in pieces(call.request, PRODUCE_PIECE):
@@ -360,7 +360,7 @@ class Dispatch:
     def start(self, call: KafkaRequest, respond: Callable[[Any], None]) -> int:
         """Begin a Produce call; `respond` gets the response (or None) once, maybe before this returns.
 
-        Returns the milliseconds its connection must be silent for from now on.
+        Returns for how many milliseconds the connection must be muted.
 
         An exception that escapes the handler closes the connection: the caller must not answer it.
         """
@@ -375,9 +375,9 @@ class Dispatch:
         return throttle_ms
 
     def settle(self, call: KafkaRequest, response: Any) -> int:
-        """Charge a finished call to the quotas, before `encode`; returns the milliseconds its connection must
-        be silent for, which the answer says too. A Produce without an answer cannot say that it was denied,
-        but by closing."""
+        """Charge a finished call to the quotas, before `encode`. Returns for how many milliseconds the
+        connection must be muted, which the answer also states. A Produce without an answer can report a
+        denial only by closing the connection."""
         if response is None and call.denied:
             call.context.session.closing = "produce with acks=0 was denied"
         if call.usage is None or self._throttling is None:
@@ -431,7 +431,7 @@ class Dispatch:
 def _refusing(
     call: KafkaRequest, refusal: Callable[[Any, int, ErrorCode], Any], code: ErrorCode
 ) -> Generator[None, None, Any]:
-    """The answer that says `code` about everything that was asked, made in pieces."""
+    """Build, in pieces, an answer that reports `code` for every requested item."""
     version = call.context.api_version
     response = None
     for piece in pieces(call.request):

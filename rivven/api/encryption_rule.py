@@ -1,7 +1,7 @@
-"""Whether this broker can honour encryption settings of a topic; asked before the metadata decides.
+"""Checks that this broker can honour a topic's encryption settings, before the metadata decides.
 
-Handlers use it after they have authorised the asker. Without keys a topic must not be told that it is
-encrypted, and a key that the provider does not have would take the topic offline later.
+Handlers use it after authorising the caller. A broker without keys must not mark a topic as encrypted, and a
+key that the provider does not have would take the topic offline later.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class EncryptionRule:
         self._names = names
 
     async def check(self, settings: Iterable[tuple[str, str | None]]) -> None:
-        """Judge settings that a topic is to get. Raises InvalidConfig, or what `KeyNames.check` raises."""
+        """Check a topic's new settings. Raises InvalidConfig, or what `KeyNames.check` raises."""
         for name, text in settings:
             value = (text or "").strip()
             if name == KEY and value:

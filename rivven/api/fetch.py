@@ -1,7 +1,7 @@
 """Fetch (key 1): whole batches below the high watermark, long polling, KIP-74 limits, topics by name or id.
 
-A parked fetch is registered with its partitions before they are looked at and counts what is there by
-position; records are read only once the answer is due.
+A parked fetch registers with its partitions before it checks them, and counts the available bytes by
+position. Records are read only when the answer is due.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def _failed(index: int, code: ErrorCode) -> Any:
 
 
 class NamedTopic(Protocol):
-    """What of a topic's metadata is needed here."""
+    """The part of a topic's metadata that a fetch needs."""
 
     @property
     def name(self) -> str: ...
@@ -86,7 +86,7 @@ class _Wanted:
         return not self.partition.online or self.offset < self.partition.log_start_offset
 
     def look(self, cap: int) -> int:
-        """How many bytes more there are than at the last look."""
+        """The number of bytes added since the last call."""
         partition, before = self.partition, self.available
         self.available = partition.log.reader.bytes_available(self.offset, partition.high_watermark, cap)
         return self.available - before
@@ -186,7 +186,7 @@ class FetchHandler:
     def _resolve(
         self, topic: str, key: TopicKey, asked: Any, entries: list[Any], committed_only: bool
     ) -> _Wanted | None:
-        """Build the entry of a partition; None when it already says what must be said at once."""
+        """Build a partition's entry. Returns None if the entry is final and must be sent at once."""
         try:
             partition = self._check(topic, key, asked)
         except RivvenError as error:
@@ -206,7 +206,7 @@ class FetchHandler:
     def _check(self, topic: str, key: TopicKey, asked: Any) -> Partition:
         partition = self._replicas.partition(topic, asked.partition)
         if partition is None or key not in (topic, partition.topic_id):
-            raise UnknownTopicOrPartition()  # or it is still that of a deleted topic of the same name
+            raise UnknownTopicOrPartition()  # It may still belong to a deleted topic of this name.
         partition.check_online()
         check_leader_epoch(partition, asked.current_leader_epoch)
         return partition
@@ -330,8 +330,8 @@ class FetchHandler:
 
 
 def _denial(context: RequestContext, key: TopicKey, name: str) -> ErrorCode | None:
-    """What is said of a topic that may not be read. An id that one may not describe is as unknown as one that
-    does not exist."""
+    """The error for a topic that the caller may not read. An id that the caller may not describe is reported
+    as unknown."""
     access = context.access
     if access.allowed(Operation.READ, ResourceType.TOPIC, name):
         return None
@@ -341,17 +341,17 @@ def _denial(context: RequestContext, key: TopicKey, name: str) -> ErrorCode | No
 
 
 def _topic_entry(key: TopicKey, name: str | ErrorCode, entries: list[Any]) -> Any:
-    """Its name is there whenever it is known: quotas count by it."""
+    """The entry has the topic's name whenever it is known, because quotas are counted by name."""
     if isinstance(key, str):
         return _Topic(topic=key, partitions=entries)
     return _Topic(topic=name if isinstance(name, str) else "", topic_id=key, partitions=entries)
 
 
 async def _still_allowed(context: RequestContext, wanted: list[_Wanted]) -> list[_Wanted]:
-    """A fetch that was parked is authorised again: what was granted when it came may be gone by now. Nobody
-    is woken for that; it is enough that nothing leaves."""
+    """Authorise a parked fetch again, because its permission may have been revoked. A revocation does not
+    wake the fetch; it is enough that no records are sent."""
     access, topics = context.access, {want.partition.topic_name for want in wanted}
-    # Only what changed is told to the audit trail: the grant was told when the request came.
+    # Only changes are audited. The grant was recorded when the request arrived.
     gone = topics - await visible_names(context.access, Operation.READ, ResourceType.TOPIC, topics)
     denied = {topic for topic in gone if not access.allowed(Operation.READ, ResourceType.TOPIC, topic)}
     if not denied:

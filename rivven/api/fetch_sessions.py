@@ -1,8 +1,8 @@
-"""Fetch sessions (KIP-227): which partitions a client reads, kept so that it only says what changed.
+"""Fetch sessions (KIP-227) remember which partitions a client reads, so that it sends only changes.
 
-Pure, but for `steps` of long work that yield wherever others may come in between. Ids come from outside.
-A session belongs to who began it and may go on over another connection. What no longer fits is forgotten:
-the client is answered session 0 and says everything anew.
+This module is pure: ids come from outside, and long work yields where it can pause. A session belongs to its
+creator and may continue on another connection. A session that no longer fits is dropped. The client then gets
+session id 0 and sends a full request.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ TopicKey = str | UUID
 
 
 def topic_key(topic: Any, by_id: bool) -> TopicKey:
-    """What an entry of a request or an answer calls its topic."""
+    """The name or id that identifies the topic of an entry."""
     key: TopicKey = topic.topic_id if by_id else topic.topic
     return key
 
@@ -61,9 +61,9 @@ class _Followed:
         self.log_start_offset: int | None = None
 
     def is_news(self, entry: Any) -> bool:
-        """Whether the client must hear of this entry, which it is told then."""
+        """Whether this entry must be sent to the client. If so, it is remembered as sent."""
         if entry.error_code:
-            self.high_watermark = None  # what comes after an error is news
+            self.high_watermark = None  # The entry after an error is always sent.
             return True
         ends = (entry.high_watermark, entry.log_start_offset)
         news = ends != (self.high_watermark, self.log_start_offset)
@@ -72,7 +72,7 @@ class _Followed:
 
 
 class FetchSession:
-    """One client's partitions, the one that had records longest ago first."""
+    """One client's partitions, ordered by when they last returned records, oldest first."""
 
     __slots__ = ("busy", "by_id", "counted", "epoch", "id", "owner", "partitions", "used_s")
 
@@ -91,7 +91,7 @@ class FetchSession:
         self.used_s = 0.0
 
     def update(self, request: Any) -> Generator[None, None, None]:
-        """Take over what a request adds, changes and forgets."""
+        """Apply the additions, changes and removals of a request."""
         for key, asked in asked_for(request, self.by_id):
             followed = self.partitions.get((key, asked.partition))
             if followed is None:
@@ -109,8 +109,8 @@ class FetchSession:
         return ((key, followed.asked) for (key, _), followed in self.partitions.items())
 
     def leave_news(self, response: Any) -> Generator[None, None, None]:
-        """Take out of an answer what the client knows. What had records goes behind the others: a full
-        answer must not always be full of the same partitions."""
+        """Remove unchanged entries from an answer. Partitions that returned records move to the end, so that
+        the same ones do not fill every answer."""
         topics = []
         for topic in response.responses:
             news, key = [], topic_key(topic, self.by_id)
@@ -137,7 +137,7 @@ def _fits_a_session(request: Any) -> bool:
 
 
 class FetchSessions:
-    """All sessions of the broker. `new_id` gives numbers from 1 that nobody has guessed."""
+    """All sessions of the broker. `new_id` returns unpredictable positive numbers."""
 
     def __init__(
         self,
@@ -156,10 +156,10 @@ class FetchSessions:
         return len(self._sessions)
 
     def opened(self, owner: Principal, by_id: bool, request: Any) -> FetchSession | None:
-        """The session a request goes on with or begins, None for one that wants none.
+        """The session that a request continues or starts, or None if it wants none.
 
-        The epoch counts first: a full request is answered whatever id it names, and ends that session.
-        Raises RivvenError for one that cannot go on.
+        The epoch takes precedence: a full request is answered whatever id it names, and closes that session.
+        Raises RivvenError if the session cannot be continued.
         """
         session = self._sessions.get(request.session_id)
         if session is not None and session.owner != owner:
@@ -182,7 +182,7 @@ class FetchSessions:
         return session
 
     def keep(self, session: FetchSession, now_s: float) -> int:
-        """After an answer: the id under which the client goes on, or 0 when it must begin anew."""
+        """The session id for the client's next request, or 0 if it must start again."""
         if session.id != NO_SESSION:
             if self._sessions.get(session.id) is not session:
                 return NO_SESSION  # somebody ended it meanwhile
@@ -202,7 +202,7 @@ class FetchSessions:
         self._partitions -= session.counted
 
     def _has_room(self, count: int, now_s: float) -> bool:
-        """Whether so many partitions fit, once sessions that nobody uses are gone."""
+        """Whether this many partitions fit after idle sessions are evicted."""
         if count > self._partitions_max:
             return False
         while len(self._sessions) >= self._sessions_max or self._partitions + count > self._partitions_max:

@@ -66,7 +66,7 @@ def _deny_delete(response: Any, item: Any, _version: int, code: ErrorCode) -> No
 
 
 def offset_fetch_failed(request: Any, version: int, code: ErrorCode) -> Any:
-    """Every group that was asked answers `code`."""
+    """An answer that reports `code` for every requested group."""
     if version < 8:
         return _refused(request.topics, version, code)
     groups = [_GroupAnswer(group_id=group.group_id, error_code=code) for group in request.groups]
@@ -154,7 +154,7 @@ class GroupOffsetHandlers:
         return codes
 
     async def offset_fetch(self, context: RequestContext, request: Any) -> Any:
-        """Null topics ask for every topic the asker may describe; v8+ asks for several groups at once."""
+        """A null list means every topic that the caller may describe. v8+ can name several groups."""
         version = context.api_version
         if version < 8:
             table, code = self._table(context, request.group_id)
@@ -242,7 +242,7 @@ class GroupOffsetHandlers:
             except RivvenError as error:
                 return m.OffsetDeleteResponse(error_code=error.code)
             if start and codes is ErrorCode.GROUP_ID_NOT_FOUND:
-                break  # it went with the last of its offsets
+                break  # The group was deleted with its last offset.
             if isinstance(codes, ErrorCode):
                 return m.OffsetDeleteResponse(error_code=codes)
             for entry, code in zip(entries[start : start + OFFSETS_AT_ONCE], codes, strict=True):

@@ -73,7 +73,7 @@ def _read_group(denied: Callable[[Any, int, ErrorCode], Any]) -> tuple[Rule, ...
 
 
 def find_coordinator_failed(request: Any, version: int, code: ErrorCode) -> Any:
-    """Every key that was asked answers `code`."""
+    """An answer that reports `code` for every requested key."""
     if version < 4:
         return _single(_not_found(request.key, code, ""))
     coordinators = [_not_found(key, code, "") for key in request.coordinator_keys]
@@ -124,7 +124,7 @@ DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GR
 
 
 class FindCoordinatorHandler:
-    """Handles FindCoordinator 0-5: this node coordinates every group, at the asker's own listener."""
+    """Handles FindCoordinator 0-5. This node coordinates every group, at the caller's own listener."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
@@ -142,7 +142,7 @@ class FindCoordinatorHandler:
 
     def _find(self, context: RequestContext, key_type: int, key: str) -> Any:
         if key_type == KEY_TRANSACTION:
-            # Asked for the record: the answer is the same whether it would be allowed or not.
+            # This check is only for the audit trail. It does not change the answer.
             context.access.allowed(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, key)
             return _not_found(key, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.GROUP, key):
@@ -230,7 +230,7 @@ class GroupHandlers:
             return m.HeartbeatResponse(error_code=error.code)
 
     async def leave_group(self, context: RequestContext, request: Any) -> Any:
-        """v0-2 name one member and get its error as the answer's; later versions an entry per member."""
+        """v0-2 name one member and get a top-level error. Later versions get an entry per member."""
         if len(request.members) > MEMBERS_MAX:
             return m.LeaveGroupResponse(error_code=ErrorCode.INVALID_REQUEST)
         if context.api_version < 3:
@@ -304,7 +304,7 @@ class GroupAdminHandlers:
         )
 
     async def list_groups(self, context: RequestContext, request: Any) -> Any:
-        """All groups for who may describe the cluster, else those the asker may describe."""
+        """All groups if the caller may describe the cluster, otherwise those that it may describe."""
         access = context.access
         sees_all = access.probe_cluster(Operation.DESCRIBE)
         try:
@@ -336,7 +336,7 @@ class GroupAdminHandlers:
         return response
 
     async def delete_groups(self, context: RequestContext, request: Any) -> Any:
-        """Only groups without members go, and their offsets with them."""
+        """Delete groups that have no members, together with their offsets."""
         response, turn = m.DeleteGroupsResponse(), this_turn()
         for group_id in request.groups_names:
             try:

@@ -1,4 +1,4 @@
-"""Which of many names the asker may see, with pauses for others."""
+"""Filters a long list of names to those that the caller may see, pausing for other requests."""
 
 from __future__ import annotations
 

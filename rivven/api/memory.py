@@ -50,8 +50,7 @@ class MemoryBudget:
         return len(self._waiting)
 
     def take_share(self, wanted: int, floor: int) -> Lease:
-        """A lease of at most `wanted` bytes and at least `floor`, even beyond the total: progress for
-        everyone.
+        """Lease at most `wanted` bytes. `floor` is granted even over budget, so that no client starves.
 
         `floor` is one batch, so the overrun is bounded by connections times the largest message.
         """

@@ -1,8 +1,7 @@
-"""Metadata (key 3): brokers, and the topics the asker may describe.
+"""Metadata (key 3): the brokers, and the topics that the caller may describe.
 
-A name one may not describe answers TOPIC_AUTHORIZATION_FAILED whether it exists or not; an id one may not
-describe answers UNKNOWN_TOPIC_ID, as one that does not exist. Every answer is about the topics of the moment
-it began, however long it takes.
+A denied name gets TOPIC_AUTHORIZATION_FAILED whether it exists or not. A denied id gets UNKNOWN_TOPIC_ID,
+like an id that does not exist. An answer shows the topics as they were when it began, however long it takes.
 """
 
 from __future__ import annotations
@@ -125,7 +124,7 @@ class MetadataHandler:
         return response
 
     def _known(self, context: RequestContext, image: Topics, item: Any) -> Any:
-        """The topic that is asked for, an entry that says why not, or None where one may yet be created."""
+        """The requested topic, an error entry, or None if the topic may still be created."""
         access = context.access
         if item.name is None:
             topic = image.topics_by_id.get(item.topic_id) if item.topic_id != NULL_UUID else None
@@ -137,7 +136,7 @@ class MetadataHandler:
             return _Topic(error_code=ErrorCode.TOPIC_AUTHORIZATION_FAILED, name=name)
         topic = image.topics.get(name)
         if topic is None and name_problem(name) is not None:
-            # Said at once: clients ask for a topic that may yet come again and again until they time out.
+            # Fail at once, because clients retry a topic that is merely unknown until they time out.
             return _Topic(error_code=ErrorCode.INVALID_TOPIC_EXCEPTION, name=name)
         return topic
 

@@ -1,9 +1,9 @@
 """Produce (key 0): validate, append in arrival order, answer when the high watermark covers it.
 
-`start` is synchronous: batches whose records the loop may look at are appended before it returns, so that
-pipelined requests of one connection keep their order while their waits overlap. All others (large compressed
-ones, recompression, records that need a closer look) hold their turn in the partition's order while a thread
-or a worker process opens them.
+`start` is synchronous. Batches that are cheap to check are appended before it returns, so that pipelined
+requests of one connection keep their order while their waits overlap. Other batches (large compressed ones,
+or those that need recompression or further checks) reserve their place in the partition's order while a
+thread or a worker process opens them.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class ProduceHandler:
         acks: int,
         entry: Any,
     ) -> None:
-        """Append what is opened in the slot it holds (a batch that is refused lets the next go on)."""
+        """Open a batch and append it in its reserved slot. A refused batch releases the slot."""
         try:
             view = await opened()
             new_header = parse_header(view)
@@ -191,9 +191,9 @@ class ProduceHandler:
     async def _open(
         self, records: memoryview, rules: RecordRules, codec: int | None, max_bytes: int
     ) -> memoryview:
-        """The batch to append: the client's own, or one that is put right or in the topic's codec."""
+        """The batch to append: the client's own, or a copy that is corrected or in the topic's codec."""
         if compiled() and rules.limits is None:
-            # Codecs and the compiled checks leave the interpreter to the loop, and a pipe costs more.
+            # Codecs and the compiled checks release the GIL, and a worker's pipe would cost more.
             job = partial(open_and_validate, records, rules, codec, max_bytes, on_thread=True)
             try:
                 opened = await self._workers.run_on_thread(job)

@@ -1,4 +1,4 @@
-"""What a connection is allowed to be: its listener, its peer and, once authenticated, its principal.
+"""The state of a connection: its listener, its peer and, once authenticated, its principal.
 
 One `Session` lives as long as its connection. It holds state and answers questions; the SASL decisions are
 taken in `identity`, the closing of sockets in `server`.
@@ -88,31 +88,31 @@ class Session:
         return subject
 
     def count_on(self, now_ms: Callable[[], int]) -> None:
-        """Before an identity is taken: how long it lasts is what the clock says now. `now_ms` goes on from
-        there whoever sets the clock, so that this neither ends nor prolongs the session."""
+        """Read the wall clock before taking an identity. `now_ms` advances steadily from there, so that
+        setting the clock neither shortens nor extends the session."""
         if self.certificate_expires_at_ms is not None:
             self.certificate_expires_at_ms += now_ms() - self.now_ms()
         self.now_ms = now_ms
 
     @property
     def over(self) -> bool:
-        """Whether the identity has ended by now."""
+        """Whether the identity has expired."""
         return self.expires_at_ms is not None and self.expired(self.now_ms())
 
     def expired(self, now_ms: int) -> bool:
-        """Whether the identity has ended (KIP-368): only a SASL request may come now."""
+        """Whether the identity has expired (KIP-368), so that only a SASL request is allowed."""
         return self.expires_at_ms is not None and now_ms >= self.expires_at_ms
 
     def lifetime_ms(self, now_ms: int) -> int:
         """What SaslAuthenticate v1+ tells the client: milliseconds left for a new login, 0 = none is needed.
 
-        A certificate's end is not told: clients would log in again and again shortly before it, in vain.
+        A certificate's expiry is left out, or clients would keep logging in shortly before it, in vain.
         """
         return 0 if self.renew_by_ms is None else max(1, self.renew_by_ms - now_ms)
 
     @property
     def credentials(self) -> tuple[Credential, ...]:
-        """What the identity rests on."""
+        """The credentials that the identity depends on."""
         if self.certificate is None:
             return (self.credential,)
         return (self.credential, self.certificate)
@@ -127,7 +127,7 @@ class Session:
             self.closer(reason)
 
     def refuse(self, mechanism: str, reason: str) -> None:
-        """A login failed: tell who records it. `reason` is for the operator."""
+        """Report a failed login. `reason` is for the operator."""
         refusal = Refusal(self.id, self.host, self.listener.name, mechanism, reason, self.subject)
         self.sessions.refused(refusal)
 

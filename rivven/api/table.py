@@ -1,4 +1,4 @@
-"""The API table's row type and its checks: what cannot state its authorisation rule cannot be registered.
+"""The API table's row type and its checks. An API without an authorisation rule cannot be registered.
 
 The rows themselves are built in `catalogue` from the handlers that `app` constructed.
 """
@@ -92,7 +92,7 @@ class Row:
                 self.entities[rule.resource_type] = marked
 
     def failure(self, request: Any, version: int, code: ErrorCode, reason: str = "") -> Any:
-        """The response of this API that says `code` about everything that was asked, and of a change why."""
+        """A response that reports `code` for every requested item, with the reason if it was a change."""
         answer = self._refusal(request, version, code)
         if self.audited is not None:
             _explain(answer, reason or ErrorCode(code).name.replace("_", " ").lower())

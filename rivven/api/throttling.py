@@ -1,6 +1,6 @@
-"""What a request used is charged to the quotas, and how long its connection must be silent is told.
+"""Charges requests to the quotas, and computes how long their connection must be muted.
 
-The rules are `rights.quotas`'; here requests and answers are measured. A request over its quota is never
+`rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
 """
 
@@ -96,7 +96,7 @@ class Throttling:
         return usage.throttle_ms
 
     def charge(self, context: RequestContext, usage: Usage, request: Any, response: Any) -> int:
-        """Charge a finished request; returns the milliseconds its connection must be silent."""
+        """Charge a finished request. Returns for how many milliseconds its connection must be muted."""
         subject = context.access.subject
         if subject is None:
             return 0

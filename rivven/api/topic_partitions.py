@@ -47,7 +47,7 @@ class TopicPartitionsHandler:
         self._replicas = replicas
 
     async def describe_topic_partitions(self, context: RequestContext, request: Any) -> Any:
-        """Named topics, or all the asker may describe, from the cursor on."""
+        """The named topics, or all that the caller may describe, starting at the cursor."""
         context.access.used = True  # a malformed request asks nothing
         start_name, start_index = "", 0
         if request.cursor is not None:
@@ -82,7 +82,7 @@ class TopicPartitionsHandler:
 
     @staticmethod
     async def _names(context: RequestContext, request: Any, topics: Mapping[str, Topic]) -> Iterator[str]:
-        """What is asked for in order, maybe repeated: sorted by parts, for all at once takes long."""
+        """The requested names in order, with any repeats. They are sorted in parts to avoid a long stall."""
         names: Iterable[str] = (topic.name for topic in request.topics)
         if not request.topics:
             names = await visible_names(context.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
@@ -114,7 +114,7 @@ class TopicPartitionsHandler:
                 partition_index=index,
                 leader_id=-1,
                 replica_nodes=[node],
-                eligible_leader_replicas=[],  # nullable in the schema, but the Java client reads it unasked
+                eligible_leader_replicas=[],  # It is nullable, but the Java client does not check for null.
                 last_known_elr=[],
                 offline_replicas=[node],
             )

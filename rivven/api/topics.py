@@ -1,7 +1,6 @@
 """CreateTopics (19), DeleteTopics (20), DeleteRecords (21), CreatePartitions (37).
 
-Whether a change is allowed to happen is decided in `metadata`; a topic is answered for once its partitions
-exist.
+`metadata` decides whether a change is valid. The answer for a topic waits until its partitions exist.
 """
 
 from __future__ import annotations
@@ -77,7 +76,7 @@ CREATE_TOPICS_RULES = (
         unless=Operation.CREATE,
     ),
 )
-DELETE_TOPICS_RULES = (Filter(),)  # topics may be named by id, and the names of ids are not everybody's
+DELETE_TOPICS_RULES = (Filter(),)  # Topics may be named by id, and not every caller may learn the name.
 CREATE_PARTITIONS_RULES = (Split(Operation.ALTER, ResourceType.TOPIC, deny=_deny_growth),)
 DELETE_RECORDS_RULES = (Split(Operation.DELETE, ResourceType.TOPIC, deny=_deny_shrinking),)
 
@@ -107,7 +106,7 @@ class TopicHandlers:
     # -- creating --------------------------------------------------------------------------------------------
 
     async def create_topics(self, context: RequestContext, request: Any) -> Any:
-        """One result per name. v5+ adds the settings the topic runs with where the asker may see them."""
+        """One result per name. v5+ adds the topic's effective settings if the caller may see them."""
         response, turn = m.CreateTopicsResponse(), this_turn()
         unique, repeated = await _by_name(turn, request.topics)
         response.topics += [_failed_creation(name, _twice()) for name in repeated]
@@ -151,7 +150,7 @@ class TopicHandlers:
         )
 
     async def _hosted(self, topic: Topic) -> Topic | RivvenError:
-        """Wait for the partitions of a committed topic; the topic, or why they cannot be had."""
+        """Wait for the partitions of a committed topic. Returns the topic, or the error."""
         current = self._metadata.image.topics_by_id.get(topic.topic_id)
         if current is None:
             return UnknownTopicOrPartition("the topic was deleted")
@@ -160,7 +159,7 @@ class TopicHandlers:
         except RivvenError as error:
             return error
         if topic.topic_id not in self._metadata.image.topics_by_id:
-            # Deleted while it was being hosted: whoever removes may have come too early to see it.
+            # The topic was deleted while its partitions were opened, so the removal may have missed them.
             await self._replicas.sync_with(self._metadata.image)
             return UnknownTopicOrPartition("the topic was deleted")
         return current
@@ -221,7 +220,7 @@ class TopicHandlers:
     # -- deleting --------------------------------------------------------------------------------------------
 
     async def delete_topics(self, context: RequestContext, request: Any) -> Any:
-        """Delete by name or id; what one may not describe is answered as if it did not exist."""
+        """Delete by name or id. The answer does not reveal topics that the caller may not describe."""
         context.access.used = True  # a request for no topics asks nothing
         response, turn = m.DeleteTopicsResponse(), this_turn()
         image, topics, seen = self._metadata.image.view(), list[Topic](), set[Any]()
@@ -277,7 +276,7 @@ class TopicHandlers:
         return image.topics.get(name) or UnknownTopicOrPartition("there is no such topic")
 
     async def delete_records(self, context: RequestContext, request: Any) -> Any:
-        """Move log starts up; answers each partition's log start afterwards."""
+        """Advance the log start offsets, and answer with the new one of each partition."""
         response, turn = m.DeleteRecordsResponse(), this_turn()
         for topic in request.topics:
             entries = []
@@ -325,7 +324,7 @@ async def _by_name(turn: TimeSlice, items: list[Any]) -> tuple[list[Any], list[s
 
 
 def _mention(name: str | None, topic_id: Any) -> Any:
-    """What a topic is called by in a request: no object of its own for each of 100,000 names."""
+    """The name or id of a topic in a request. This avoids a new object for each of 100,000 names."""
     if name is None:
         return topic_id
     return name if topic_id == NULL_UUID else (name, topic_id)

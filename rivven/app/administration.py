@@ -1,4 +1,4 @@
-"""The Admin API of one broker: its address taken early, its code imported and served after Kafka clients."""
+"""Runs the Admin API. It binds early, but is imported and served after the Kafka listeners are up."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ class Administration:
         healthy: Callable[[], bool],
         ready: Callable[[], bool],
     ) -> None:
-        """Say what the routes work with. Raises StartFailed for unusable certificates."""
+        """Give the routes their services. Raises StartFailed for unusable certificates."""
         if self._config.dev:
             self._tell_clients()
         if self._server is None:
@@ -141,7 +141,7 @@ class Administration:
             await self._server.stop()
 
     def _tell_clients(self) -> None:
-        """The development profile names the Admin API of this start."""
+        """Write the Admin API's current address to the development profile."""
         try:
             write_admin_file(self._config.data_dir / DEV_DIRECTORY, self.url)
         except (OSError, PrivateFileError) as error:
@@ -176,7 +176,7 @@ class Administration:
         tls.trust_changed.append(lambda _why: server.recheck())
 
     def _builder(self, services: AdminServices, admission: Admission) -> Callable[[], AsgiApplication]:
-        """What builds the application, to be called on a thread: it imports FastAPI."""
+        """The function that builds the application. Call it on a thread, because it imports FastAPI."""
         config, metrics = self._config, self._metrics
 
         def build() -> AsgiApplication:

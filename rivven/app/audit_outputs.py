@@ -1,5 +1,4 @@
-"""The audit outputs that reach beyond this machine, built from their settings; imported only where one is
-named."""
+"""Builds the audit outputs that send to other machines. It is imported only if one is configured."""
 
 from __future__ import annotations
 

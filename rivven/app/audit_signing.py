@@ -1,6 +1,6 @@
-"""The key that signs audit checkpoints, for operators: its public halves, and a new key in its place.
+"""Lets operators list the public keys that verify audit checkpoints, and rotate the signing key.
 
-Driver; belongs to the event loop. Every broker has it, encrypted or not.
+This driver belongs to the event loop. Every broker has it, encrypted or not.
 """
 
 from __future__ import annotations

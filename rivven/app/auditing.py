@@ -156,7 +156,7 @@ class Auditing:
         self._started = True
 
     async def serve_topics(self, metadata: MetadataService, storage: Storage) -> None:
-        """Let required topics use what a full disk keeps back; done before their partitions are opened."""
+        """Let required topics use the disk reserve. Call this before their partitions are opened."""
         for name in self._required_topics:
             with suppress(RivvenError):  # `connect_topics` says what is wrong
                 topic = await metadata.create_internal_topic(name, 1, AUDIT_TOPIC_CONFIGS)
@@ -216,7 +216,7 @@ class Auditing:
             worker.close()
 
     def compare_head(self, metadata: MetadataService) -> None:
-        """Say so when the trail ends before the head that the metadata knew: its end was cut off."""
+        """Report a truncated trail: one that ends before the head stored in the metadata."""
         kept = metadata.image.of(AuditHeads).head
         if not self._started or kept is None or not self._has_file:
             return
@@ -232,15 +232,15 @@ class Auditing:
             self.trail.event(AuditEvent(AUDIT, "truncated", "file", FAILURE, details=details))
 
     async def keep_heads(self, metadata: MetadataService) -> None:
-        """For ever: tell the metadata each minute how far the trail has come."""
+        """Store the head of the trail in the metadata every minute, until cancelled."""
         while True:
             await asyncio.sleep(PERIOD_SECONDS)
             await self.keep_head(metadata)
 
     async def keep_head(self, metadata: MetadataService) -> None:
-        """Tell the metadata how far the trail has come, if there is a file to compare with."""
+        """Store the head of the trail in the metadata, if there is a file to compare it with."""
         if not self._announced or not self._has_file or self.trail.scarce():
-            return  # a start that was refused has nothing to tell, and says why in one line
+            return  # A failed start has no head to store, and prints only its reason.
         try:
             head = await self.trail.settled()
             if head.next_sequence:
@@ -250,7 +250,7 @@ class Auditing:
 
     @property
     def failed(self) -> bool:
-        """Whether a required output is lost until a restart, as a sync failed."""
+        """Whether a failed sync has disabled a required output until a restart."""
         return any(queue.required and queue.broken for queue in self.trail.queues)
 
     @property
@@ -284,7 +284,7 @@ class Auditing:
     async def rotate_key(self, secrets: Secrets) -> Signer:
         """Sign with a new key from now on; what the old one signed can still be verified.
 
-        Raises KeyProviderError, SinkFailed or OSError; a start that follows then takes over what is kept.
+        Raises KeyProviderError, SinkFailed or OSError. The next start then uses the stored key.
         """
 
         def rotate() -> Signer:
@@ -297,7 +297,7 @@ class Auditing:
         return signer
 
     def _published(self, secrets: Secrets, secret: bytes) -> Signer:
-        """The signer of a kept key, whose public half is beside the log and with the secrets."""
+        """The signer of a stored key. Its public key is saved beside the log and with the secrets."""
         signer = signer_of(secret)
         publish(self._files, posixpath.join(str(self._config.data_dir), KEY_DIRECTORY), signer)
         if signer.key_id not in secrets.public.all(AUDIT_SIGNING):

@@ -28,10 +28,10 @@ _log = logging.getLogger("rivven.authorization")
 
 
 def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decision]:
-    """Those of the configuration, and as of now the users that are called so."""
+    """The configured super users, and the users currently marked as such."""
     configured = list(config.authorization.super_users)
     if config.insecure:
-        # Who reaches a listener without authentication may do everything; who logs in is judged as ever.
+        # Clients of a listener without authentication may do everything. Logged-in users are checked.
         configured.append(str(ANONYMOUS))
     found: dict[str, Decision] = {}
 

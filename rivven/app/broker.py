@@ -278,8 +278,8 @@ class Broker:
     def _certificates(
         self, metadata: MetadataService, authentication: Authentication
     ) -> Callable[[Callable[[], ClientTrust]], CertificateIdentities] | None:
-        """How the client certificates of a listener are judged by what it trusts; None when none asks for
-        any."""
+        """The check of client certificates against a listener's trust, or None if no listener asks for
+        them."""
         config = self._config
         asking = any(asks_for_certificates(config, listener) for listener in config.listeners)
         if not asking and not config.admin_asks_for_certificates:
@@ -362,7 +362,7 @@ class Broker:
         }
 
     def ready(self) -> bool:
-        """What /readyz says. A full disk does not matter: reading goes on, and so does what makes room."""
+        """What /readyz says. A full disk does not matter, because reads and deletions still work."""
         return self._ready and self._storage.online and not self._auditing.failed
 
     # -- stopping --------------------------------------------------------------------------------------------
@@ -384,12 +384,12 @@ class Broker:
         return True
 
     async def abort(self) -> None:
-        """Give back what a failed start had already taken."""
+        """Release what a failed start had already acquired."""
         self._network.close()
         await self.close()
 
     async def close(self) -> None:
-        """Flush and give everything back."""
+        """Flush and release everything."""
         for listener in self._network.listeners:
             await listener.stop()
         await self._administration.stop()

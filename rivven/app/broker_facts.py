@@ -1,6 +1,6 @@
-"""Kafka's broker settings that have one value here, for DescribeConfigs: clients look for some by name.
+"""Kafka's broker settings that have a fixed value here. Clients look some up with DescribeConfigs.
 
-Told is only what is true of this broker. What can be set is in `config.broker_settings`, not here.
+Only values that are true of this broker are reported. Adjustable ones are in `config.broker_settings`.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ ALWAYS: Final[tuple[Fact, ...]] = (
 
 
 def broker_facts(config: Config, node_id: int, listeners: Sequence[Listener]) -> list[ConfigEntry]:
-    """Entries of what cannot be set by its Kafka name, of a broker that listens."""
+    """The settings that cannot be set by their Kafka name. The broker must already be listening."""
     return [
         *(_entry(fact, ConfigSource.STATIC_BROKER) for fact in _of_this_broker(config, node_id, listeners)),
         *(_entry(fact, ConfigSource.DEFAULT) for fact in ALWAYS),

@@ -1,9 +1,8 @@
-"""Encryption at rest of one broker: provider, key store, metadata key, topic keys, secrets, opened in order.
+"""Opens encryption at rest, in this order: provider, key store, metadata key, topic keys, secrets.
 
-Driver. There are keys when encryption is on, and when it was on once: what is sealed stays readable, and the
-metadata stays sealed. Nothing that exists is ever replaced here; what is missing is made only when nothing of
-it is there yet. A provider that is out of reach is asked again until `provider_timeout_secs`; everything else
-that is wrong ends the start with one line.
+A broker has keys if encryption is on or ever was, so that sealed data stays readable and the metadata stays
+sealed. This driver never replaces anything, and creates keys only if none exist. An unreachable provider is
+retried until `provider_timeout_secs`. Any other problem fails the start with a one-line message.
 """
 
 from __future__ import annotations
@@ -98,7 +97,7 @@ class Encryption:
         return JournalKey(self.metadata_key.journal_key(), self._settings.algorithm)
 
     async def journal_is_sealed(self) -> None:
-        """Remember that from now on a plain journal is not ours. Raises KeyProviderError."""
+        """Record that an unencrypted journal must be refused from now on. Raises KeyProviderError."""
         if not self.journal_was_sealed:
             await asyncio.to_thread(self.store.write_secret, JOURNAL_MARK, b"sealed")
             self.journal_was_sealed = True
@@ -106,8 +105,8 @@ class Encryption:
     async def forget_removed(self, removed: Iterable[UUID], existing: Iterable[UUID]) -> None:
         """Destroy the keys of topics whose remains were removed at this start.
 
-        Keys of other unknown topics are kept and named: this may be an older copy of the data directory, and
-        the keys are those of a newer one. They are opened, so that a rewrap takes them along.
+        Keys of other unknown topics are kept and reported, because the data directory may be an older copy
+        than the key store. They are opened so that a rewrap includes them.
         """
         for topic_id in removed:
             try:
@@ -125,7 +124,7 @@ class Encryption:
             await self.topic_keys.open_all(orphans)
 
     def watched_by(self, metrics: Metrics) -> None:
-        """Show what the provider is asked for, and what of it is missing."""
+        """Report calls to the provider, and missing keys, in the metrics."""
         calls = {
             (operation, outcome): partial(self.provider.calls, operation, outcome)
             for operation in OPERATIONS
@@ -220,7 +219,7 @@ def open_keys(
         raise KeyFileRefused(f"{bootstrap}: is missing, and the metadata is sealed with the key in it")
     if made:
         _make_keyring(files, settings)
-    # The store before the bootstrap file: a data directory with that file must find the store it had.
+    # The store is created first, because a data directory with a bootstrap file must find its store.
     store = open_key_store(files, str(settings.key_directory), cluster_id, may_create=made)
     try:
         if made and store.read_secret(JOURNAL_MARK) is not None:
@@ -236,7 +235,7 @@ def open_keys(
 
 
 def _make_keyring(files: Files, settings: EncryptionConfig) -> None:
-    """The first keyring of a first start; never beside a key store, whose keys another one wrapped."""
+    """Create the first keyring, unless a key store exists: another keyring wrapped its keys."""
     if settings.key_source != "file":
         return
     path = str(settings.file.path or f"{settings.key_directory}/{KEYRING_NAME}")
@@ -269,14 +268,14 @@ def _topic_keys(
 
 
 def _take_over(store: KeyStore, secrets: Secrets) -> bool:
-    """Seal the secrets of the time without encryption; whether the metadata was sealed before."""
+    """Seal the secrets stored while encryption was off. Returns whether the metadata was sealed before."""
     for name in PLAIN_FILES:
         secrets.load(name)
     return store.read_secret(JOURNAL_MARK) is not None
 
 
 async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig, clock: Clock) -> OpenedKeys:
-    """Try on a thread until it works, is refused, or the deadline of the configuration has come."""
+    """Retry on a thread until the call succeeds or is refused, or the configured deadline passes."""
     began = clock.monotonic()
     deadline = began + settings.provider_timeout_secs
     gone_until = began if settings.key_source == "file" else began + GONE_SECONDS
@@ -295,7 +294,7 @@ async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig,
 
 
 def refusal(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
-    """The one line that a start without its keys ends with."""
+    """The one-line failure for a start that cannot get its keys."""
     source = settings.key_source
     if isinstance(error, ProviderUnavailable):
         seconds = f"{settings.provider_timeout_secs:g}"

@@ -1,6 +1,6 @@
 """Which event loop runs the broker: uvloop where it is installed, else asyncio's own.
 
-A driver. RIVVEN_EVENT_LOOP says it otherwise; nothing else of the broker knows which one it is.
+RIVVEN_EVENT_LOOP overrides the choice. Only this driver knows which loop is used.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NAMES: Final = ("asyncio", "uvloop")
 
 
 def loop_factory(environment: Mapping[str, str]) -> Callable[[], asyncio.AbstractEventLoop]:
-    """What makes the loop to run on. Raises StartFailed when the one that is asked for cannot be had."""
+    """The factory of the event loop. Raises StartFailed if the requested loop is not available."""
     asked = environment.get(VARIABLE, "")
     name = asked.strip().lower()
     if name not in ("", *NAMES):

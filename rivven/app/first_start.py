@@ -1,7 +1,7 @@
-"""The first credential of a data directory: made by `init` or a development start, demanded of every other.
+"""The first credential of a data directory. `init` or a development start creates it; other starts need it.
 
-Order of a first development start: client files, then the verifiers durably, then the password is shown. A
-crash in between repeats the first start instead of losing the password.
+A first development start writes the client files, stores the verifiers durably, and then shows the password.
+After a crash in between, the first start is repeated, so the password is not lost.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ async def _ensure_dev_admin(config: Config, metadata: MetadataService, address: 
 
 
 def _command() -> str:
-    """How the user of this process types `rivven`: the name alone only where the shell would find it."""
+    """The command that runs `rivven` for this user. It is the bare name only if the shell would find it."""
     started = Path(sys.argv[0])
     if started.name == "__main__.py":
         return f"{shlex.quote(sys.executable)} -m rivven"

@@ -1,4 +1,4 @@
-"""Consumer groups of one broker: their topic, its coordinator, and what it forgets with deleted topics."""
+"""Starts the group coordinator on its topic, and removes the offsets of deleted topics."""
 
 from __future__ import annotations
 

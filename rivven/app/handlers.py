@@ -142,7 +142,7 @@ def _auto_create(metadata: MetadataService, replicas: Replicas, trail: AuditTrai
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS or existing is None:
                 trail.event(first_mention(name, FAILURE, error.code.name))
                 raise
-            topic = existing  # somebody else was faster: the client wanted it to exist
+            topic = existing  # Another request created it first, which is just as good.
         await replicas.ensure(topic)
         trail.event(first_mention(name, SUCCESS))
         return topic

@@ -43,8 +43,7 @@ async def start_key_operations(
     tasks: Tasks,
     metrics: Metrics,
 ) -> KeyOperations:
-    """The service behind the routes; re-encryption and what a crash interrupted go on. Raises
-    StartFailed."""
+    """Start the service, and resume re-encryption and interrupted operations. Raises StartFailed."""
     settings = config.storage.encryption
     encryption.watched_by(metrics)
     files = ErasureFiles(PrivateFiles(), encryption.store)

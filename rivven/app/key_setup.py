@@ -13,7 +13,7 @@ from rivven.keys.keyring_file import KEYRING_NAME
 
 
 def make_keys(config: Config) -> dict[str, str]:
-    """Make keyring, key store and bootstrap file, and seal the metadata; what was made where.
+    """Create the keyring, key store and bootstrap file, and seal the metadata. Returns what is where.
 
     Raises StartFailed, also where there are keys already.
     """
@@ -42,6 +42,6 @@ def make_keys(config: Config) -> dict[str, str]:
 
 
 async def _start_once(config: Config) -> None:
-    """As far as a start goes that reads the metadata: keys are made on the way, and the journal is sealed."""
+    """Run a start until the metadata is read. This creates the keys and seals the journal."""
     async with offline_metadata(config):
         pass

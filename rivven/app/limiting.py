@@ -1,4 +1,4 @@
-"""Building what bounds clients: connections, quotas, request rates, networks, limits on records and names."""
+"""Builds the limits on clients: connections, quotas, request rates, networks, records and names."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ _log = logging.getLogger("rivven.app")
 
 
 def connections_max(config: Config, descriptors: int) -> int:
-    """`limits.max_connections`, or fewer where so many would leave the log without descriptors (0 = unknown):
-    strangers must not be able to keep from the disk what clients wait for."""
+    """`limits.max_connections`, reduced if the log would run out of descriptors (0 = unknown limit).
+    Otherwise unauthenticated peers could block the writes that clients wait for."""
     wanted = config.limits.max_connections
     if descriptors == 0:
         return wanted
-    # The log may hold three times what it keeps open: as many again unsynced, and as many being synced.
+    # The log may hold three equal sets of files: open, waiting for a sync, and being synced.
     possible = max(CONNECTIONS_MIN, descriptors - 3 * open_files(descriptors) - OTHER_DESCRIPTORS)
     if possible < wanted:
         _log.log(

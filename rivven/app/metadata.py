@@ -1,6 +1,6 @@
-"""The metadata of one broker: opened from its journal, for a start or for an offline tool, and followed.
+"""Opens the metadata from its journal, for a start or an offline tool, and follows its changes.
 
-Driver. What it means is decided in `cluster.metadata`; here its effects are begun once it is committed.
+`cluster.metadata` makes the decisions. This driver applies their effects after they are committed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Building listeners: sockets bound, TLS contexts made, SASL conversations wired, addresses advertised."""
+"""Builds the listeners with their sockets, TLS contexts, SASL exchanges and advertised addresses."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Network:
         self.listeners: list[Listener] = []
 
     def bind(self) -> None:
-        """Bind every address early: a taken port is told before any work. Raises StartFailed."""
+        """Bind every address early, so that a port in use is reported before any work. Raises StartFailed."""
         for listener in self._config.listeners:
             try:
                 self._bound.append((listener, bind_sockets(listener.bind)))

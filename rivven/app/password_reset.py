@@ -1,7 +1,7 @@
 """`rivven server reset-password`: a new password for a user of a stopped broker, when nobody can log in.
 
-Who may write to the data directory could do anything to it; this does one thing, and records it in the audit
-log like a change over the network. What the user may do stays as it is.
+It needs write access to the data directory, which already gives full control. The reset is recorded in the
+audit log like a change over the network. The user's permissions do not change.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ async def _reset(config: Config, name: str) -> FirstAdmin:
         try:
             await auditing.trail.intent(_event(name, INTENT))
             await metadata.submit(StoreScram(name, made.verifiers))
-            with contextlib.suppress(RivvenError):  # it has happened, and the log knows that it was to
+            with contextlib.suppress(RivvenError):  # The change is made, and its intent is recorded.
                 await auditing.trail.result(_event(name, SUCCESS))
         except RivvenError as error:
             raise StartFailed(
@@ -81,7 +81,7 @@ def _require_user(metadata: MetadataService, name: str) -> None:
 
 
 def _with_a_file(config: Config) -> Config:
-    """The configuration with the audit log alone: the broker's topics cannot be written to meanwhile."""
+    """The configuration with only the audit file as output, because topics cannot be written offline."""
     audit = config.audit
     if not audit.enabled:
         return config

@@ -1,4 +1,4 @@
-"""What the broker asks of its process: descriptors, garbage collection, time slices of threads."""
+"""Tunes the process: the descriptor limit, garbage collection and the time slices of threads."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def raise_descriptor_limit() -> int:
 
 
 def descriptor_limit() -> int:
-    """The soft limit of open files in force; 0 where there is none to ask."""
+    """The current soft limit of open files, or 0 if the system does not report one."""
     try:
         import resource
     except ImportError:  # not a POSIX system
@@ -64,19 +64,18 @@ def bound_allocator() -> None:
 
 
 def settle() -> None:
-    """After start: what exists now stays, so the collector need not look at it again."""
+    """Exclude the objects created during the start from garbage collection, because they stay alive."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.enable()
 
 
 def settle_partitions() -> None:
-    """The same for many partitions made since: they are a million objects, and looking through them for
-    garbage stops everybody for a tenth of a second."""
+    """Like `settle`, after many partitions were created. They can be a million objects, and scanning those
+    for garbage stalls the broker for a tenth of a second."""
     gc.freeze()
 
 
 def settle_late_imports() -> None:
-    """The same for what the HTTP listener imported once clients were served; collecting now would stall
-    them."""
+    """Like `settle`, for the HTTP listener's late imports. Collecting now would stall clients."""
     gc.freeze()

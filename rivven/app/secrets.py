@@ -1,4 +1,4 @@
-"""The secrets a broker makes once, for the parts that need them: loaded or made, or the start ends."""
+"""Loads the broker's secrets, or creates them on first use. The start fails if neither works."""
 
 from __future__ import annotations
 

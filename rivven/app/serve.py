@@ -1,9 +1,9 @@
 """Running a broker as a process: signals, the ready line, exit codes.
 
-SIGTERM and the first SIGINT drain; a second SIGINT stops at once. SIGHUP drains too where there was a
-terminal, which is closed then; else it has the watched files looked at. Either phase of a stop, finishing
-requests and closing, has a deadline. The ready line is one JSON object on standard output (or in
-``--ready-file``), written when every listener accepts.
+SIGTERM and the first SIGINT drain the broker, and a second SIGINT stops it at once. SIGHUP also drains a
+broker that has a terminal; otherwise it reloads the watched files. Both phases of a stop, finishing requests
+and closing, have a deadline. The ready line is one JSON object on standard output (or in ``--ready-file``),
+written when every listener accepts.
 """
 
 from __future__ import annotations
@@ -79,9 +79,8 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
 
 
 def _give_up_after(seconds: float) -> None:
-    """End the process, unless it ends by itself before: a disk or a provider that never answers would keep
-    it for ever. A thread of its own, for what hangs may be the loop, or threads that the interpreter
-    waits for at its end."""
+    """Exit after a deadline, because a disk or a provider may never answer. This needs its own thread: the
+    loop may hang, and so may the threads that the interpreter waits for at exit."""
 
     def give_up() -> None:
         _log.error("not closed in %s s, given up; the next start recovers", seconds)
@@ -120,7 +119,7 @@ def _announce(facts: dict[str, object], ready_file: Path | None) -> None:
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
         return
-    # Written whole or not at all: whoever waits for the file may read it at any moment.
+    # The write is atomic, because another process may read the file at any moment.
     partial = ready_file.with_name(f".{ready_file.name}.{os.getpid()}")
     partial.write_text(line + "\n", encoding="utf-8")
     partial.replace(ready_file)
@@ -144,9 +143,10 @@ def _install_signals(stop: asyncio.Event) -> None:
 
 
 def _ends_with_its_terminal() -> bool:
-    """Whether SIGHUP says that the terminal is closed, and nobody (`nohup`) wants the broker to outlive it.
+    """Whether SIGHUP means that the terminal was closed and the broker should stop (unlike with `nohup`).
 
-    Asked at the start: afterwards there is no terminal to find."""
+    This is checked at the start, because the terminal is gone when the signal arrives.
+    """
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         return False
     try:

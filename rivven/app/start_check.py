@@ -1,7 +1,7 @@
-"""What a start would refuse, found without starting: every file and extension that a configuration names.
+"""Checks every file and extension that a configuration names, without starting the broker.
 
-They are read and judged by what reads them at a start, so that both say the same. It writes nothing, binds no
-address and asks no other server: whether one answers, and what the data directory holds, only a start shows.
+It uses the same code as a start, so that both agree. It writes nothing, binds no address and contacts no
+server. Only a real start finds unreachable servers and problems in the data directory.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ async def _problems(config: Config) -> list[StartFailed]:
 
 
 def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Look]:
-    """Independent of each other, so that all problems are told at once."""
+    """The checks. They are independent, so that all problems are reported at once."""
     yield partial(Auditing, config, OsFiles(), clock, metrics)
-    if not config.dev:  # whose certificates the first start makes
+    if not config.dev:  # A development start creates its own certificates.
         for section in sections_in_use(config).values():
             yield partial(first_load, section, clock)
     yield partial(load_mechanisms, config)

@@ -112,7 +112,7 @@ class Storage:
         self._opened().use_keys(self.encryption.topic_keys)
 
     def _refuse_if_sealed_before(self) -> None:
-        """Who can write the data directory must not end encryption by removing files. Raises StartFailed."""
+        """Prevent turning encryption off by removing files from the data directory. Raises StartFailed."""
         store = self._config.storage.encryption.key_directory_of(self._config.data_dir)
         if os.path.lexists(store / SEALED_MARK):
             raise StartFailed(
@@ -141,7 +141,7 @@ class Storage:
     def metadata_journal(self) -> LocalJournal:
         """The journal of the metadata machine, beside the partitions and synced by the same committer.
 
-        Raises StartFailed when it is not there though partitions are, which would be removed as unknown.
+        Raises StartFailed if it is missing but partitions exist, since they would be removed as unknown.
         """
         directory, encryption = self._opened(), self.encryption
         path = f"{directory.path}/{METADATA_JOURNAL}"
@@ -176,7 +176,7 @@ class Storage:
             await self.encryption.forget_removed(topics, known)
 
     async def run_retention(self, replicas: Replicas, metadata: MetadataService) -> None:
-        """Retention for ever: delete expired segments and producers, partition by partition."""
+        """Delete expired segments and producers, partition by partition, until cancelled."""
         broker = metadata.static_broker_values
         interval_ms = broker["log.retention.check.interval.ms"]
         producers_ms = broker["producer.id.expiration.check.interval.ms"]
@@ -195,7 +195,7 @@ class Storage:
                     await asyncio.sleep(0)
 
     async def _next_pass(self, seconds: float) -> None:
-        """Wait until retention is due; while records are refused for want of room, that is soon."""
+        """Wait until retention is due. The wait is short while a full disk refuses records."""
         end = self._clock.monotonic() + seconds
         while (left := end - self._clock.monotonic()) > 0:
             await asyncio.sleep(min(left, SCARCE_SECONDS))
@@ -223,11 +223,11 @@ class Storage:
         return self.directory is not None and self.directory.online
 
     def is_full(self) -> bool:
-        """Whether the disk has no room, and what is kept back is for what makes some."""
+        """Whether the disk is full, so that only the reserve for freeing space is left."""
         return self.reserve.full
 
     def serve(self, topic_id: UUID) -> None:
-        """Let the records of a topic's only partition use what is kept back."""
+        """Let the records of a topic's only partition use the disk reserve."""
         self.reserve.served.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
 
     async def space(self) -> tuple[int, int]:
@@ -270,7 +270,7 @@ def _limits(config: Config) -> LogLimits:
 
 
 def open_files(limit: int) -> int:
-    """Files the log keeps open under a limit of descriptors (0 = unknown): an eighth.
+    """How many files the log keeps open: an eighth of the descriptor limit (0 = unknown).
 
     The log may hold three times that for a moment; the rest is for connections.
     """

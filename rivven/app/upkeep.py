@@ -1,4 +1,4 @@
-"""What keeps the logs of one broker small, sound and counted: compaction, checks, examination, metrics."""
+"""Starts the background work on the logs: compaction, checks, examination and metrics."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def start_compaction(
     tasks: Tasks,
     metrics: Metrics,
 ) -> None:
-    """Compact in the background; `claims` are the partitions whose segments somebody is exchanging."""
+    """Compact in the background. `claims` are the partitions whose segments are being replaced."""
     broker = metadata.static_broker_values
     dedupe, backoff = broker["log.cleaner.dedupe.buffer.size"], broker["log.cleaner.backoff.ms"]
     assert isinstance(dedupe, int)
@@ -52,8 +52,8 @@ def start_compaction(
     tasks.spawn(examiner.run(), "examination")
 
     def compactable() -> list[PartitionLog]:
-        """Where min.compaction.lag.ms protects records, their true times must be known. On a full disk none:
-        the new segments would eat what is kept back for deletions."""
+        """Where min.compaction.lag.ms protects records, their true times must be known. Nothing is compacted
+        on a full disk, because new segments would use up the reserve for deletions."""
         if storage.is_full():
             return []
         logs = [partition.log for partition in replicas]
@@ -83,7 +83,7 @@ def start_checking(
     tasks: Tasks,
     metrics: Metrics,
 ) -> None:
-    """Look for what a disk has changed by itself."""
+    """Check for silent disk corruption in the background."""
     if config.check_bytes_per_second == 0:
         return
     checker = LogChecker(
@@ -99,7 +99,7 @@ def start_checking(
 
 
 def watch_stored(replicas: Replicas, storage: Storage, metrics: Metrics) -> None:
-    """Have metrics read what is stored, and how much room there is."""
+    """Report the stored data and the free space in the metrics."""
     metrics.watch_log(
         lambda: len(replicas),
         lambda: sum(not partition.online for partition in replicas),
