@@ -1,5 +1,5 @@
-"""Who keeps the keys that wrap other keys: a keyring file, AWS KMS, the transit engine of Vault and OpenBao.
+"""Providers of key encryption keys: a keyring file, AWS KMS, and the transit engine of Vault and OpenBao.
 
-The broker's data is encrypted with them, and so are the client's payloads; so this imports neither.
-What all three need is here as well: errors, clock, private files, references to secrets.
+Both the broker and the client encrypt with them, so this package imports neither. It also holds what the
+three packages share: errors, the clock, private files and references to secrets.
 """

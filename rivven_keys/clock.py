@@ -1,8 +1,8 @@
-"""Time as a parameter: the `Clock` seam and its system implementation.
+"""The `Clock` interface and its system implementation.
 
-Pure code takes `now_ms`; only drivers hold a Clock. Wall time is for records and expiry that must
-survive a restart, monotonic time for deadlines. Where a date becomes a deadline, as when somebody logs in
-with what ends at noon, `counted_from_now` leads from one to the other.
+Pure code takes `now_ms`; only drivers hold a Clock. Wall time is for records and expiry that must survive a
+restart, monotonic time for deadlines. Use `counted_from_now` where a date becomes a deadline, such as the
+expiry of a login's credential.
 """
 
 from __future__ import annotations
@@ -35,6 +35,6 @@ class SystemClock:
 
 
 def counted_from_now(clock: Clock) -> Callable[[], int]:
-    """The wall clock as it is now, from here on moved by the time that passes and by nobody who sets it."""
+    """A clock that starts at the current wall time and ignores later changes to the system time."""
     began_ms, began = clock.now_ms(), clock.monotonic()
     return lambda: began_ms + round((clock.monotonic() - began) * 1000)

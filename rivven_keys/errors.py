@@ -1,4 +1,4 @@
-"""Errors with the code of Kafka's protocol that a broker answers them with, and the table of those codes."""
+"""The error codes of the Kafka protocol, and the exceptions that carry them."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ class ErrorCode(IntEnum):
 class RivvenError(Exception):
     """A failure with the Kafka error code a client gets.
 
-    `message` is safe to send to the client; details for the operator go to the log of whoever raises.
+    `message` is safe to send to the client. The code that raises it logs the details for the operator.
     """
 
     code: ErrorCode = ErrorCode.UNKNOWN_SERVER_ERROR

@@ -1,7 +1,7 @@
-"""Files that hold keys, on the operating system: nobody but their owner reads or writes them.
+"""Access to key files, which only their owner may read or write.
 
-`Files` and `File` are what keys ask of a file system: a part of what the broker's log asks, so that tests can
-let the disk of both crash. Positions are explicit; every failure of the disk is an OSError.
+`Files` and `File` are a subset of the file system interface of the broker's log, so that tests can simulate
+disk crashes for both. Positions are explicit, and every disk failure is an OSError.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Lock(Protocol):
 
 
 class Files(Protocol):
-    """The names of a file system."""
+    """The operations on the paths of a file system."""
 
     def open(self, path: str, mode: OpenMode) -> File: ...
     def exists(self, path: str) -> bool: ...
@@ -78,7 +78,7 @@ def check_directory_of(path: str) -> None:
 
 
 class _Descriptor:
-    """An open file or a lock: both end when it is closed, at the latest with its last reference."""
+    """An open file or a lock. It is released on close, or at the latest with its last reference."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd

@@ -1,10 +1,10 @@
-"""Small files that are replaced as a whole and know whether they are whole: checkpoints, epochs, snapshots.
+"""Small files that are replaced atomically and carry a checksum: checkpoints, epochs, snapshots.
 
 Layout, big endian::
 
     magic 4 bytes | version u16 | flags u16 | payload length u32 | payload | CRC-32C of all before, u32
 
-What the payload means is the business of whoever reads it. Blocking: not for the event loop.
+The caller interprets the payload. Calls block, so they must not run on the event loop.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Small files that hold keys: framed, replaced as a whole, refused by name when they are not as written.
+"""Reads and atomically replaces small framed key files. A damaged file is refused and reported by name.
 
-A driver over the file seam. A write is temporary file, fsync, rename, fsync of the directory: a crash leaves
-the old file or the new one. What is to be erased is overwritten after that, which helps as far as the file
-system writes in place. It must not look into what the files mean.
+A write syncs a temporary file, renames it and syncs the directory, so a crash leaves the old file or the new
+one. Content to be erased is overwritten afterwards, which helps only if the file system writes in place. This
+module must not interpret the content.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def make_directory(files: Files, path: str) -> None:
 
 @contextmanager
 def disk_failures(path: str) -> Iterator[None]:
-    """Turn an OSError into KeyFileRefused where trying again is in vain, else into ProviderUnavailable."""
+    """Turn an OSError into KeyFileRefused if a retry cannot help, and otherwise into ProviderUnavailable."""
     try:
         yield
     except OSError as error:
@@ -110,7 +110,7 @@ def disk_failures(path: str) -> Iterator[None]:
 
 
 def _overwrite(old: File | None) -> None:
-    """Zeros over a file that has no name any more. On file systems that copy on write it does not help."""
+    """Overwrite an unlinked file with zeros. This does not help on copy-on-write file systems."""
     if old is not None:
         old.write((bytes(old.size()),), 0)
         old.sync()

@@ -1,12 +1,12 @@
-"""What a keyring file holds: KEKs by name, and how that is sealed with a passphrase. Pure.
+"""The format of a keyring file, which holds KEKs by name and may be sealed with a passphrase.
 
     keyring     u32 number of KEKs, then for each, oldest first:
                 u8 length, name | u8 length, id | created u64 ms | state u8 (1 enabled, 0 destroyed) | key 32
     sealed one  salt 16 | passes u32 | memory u32 KiB | lanes u32 | nonce 12 | AES-256-GCM(keyring) | tag 16
 
 Big endian. The key of a sealed one is Argon2id (RFC 9106) of the passphrase; salt and costs are associated
-data. The current KEK of a name is the newest one that is not destroyed. A destroyed KEK leaves its line, with
-zeros for a key, so that its id is never given again and destroying it twice is no error.
+data. The current KEK of a name is the newest one that is not destroyed. A destroyed KEK keeps its entry, with
+zeros for a key, so that its id is never reused and destroying it twice is no error.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Kek:
 
     @property
     def state(self) -> KekState:
-        """As a provider says it."""
+        """The state as a provider reports it."""
         return "destroyed" if self.destroyed else "enabled"
 
     def wipe(self) -> None:
@@ -96,8 +96,8 @@ class Keyring:
         return [kek for kek in self._keks if kek.name == name]
 
     def add(self, name: str, key: bytearray, now_ms: int, suffix: str) -> Kek:
-        """A new KEK, current from now on. `suffix` is random: two copies of a keyring that are both used on
-        never call different keys the same. Raises KeyRefused."""
+        """Add a KEK and make it current. `suffix` is random, so that two copies of a keyring that both stay
+        in use never give different keys the same id. Raises KeyRefused."""
         if not _NAME.fullmatch(name):
             raise KeyRefused("the name of a key is at most 128 of A-Z a-z 0-9 . _ -")
         if len(self._keks) >= KEKS_MAX:
@@ -108,7 +108,7 @@ class Keyring:
         return kek
 
     def destroy(self, key_id: str) -> None:
-        """Forget a KEK's bytes. Raises KeyGone for one never heard of, KeyRefused for the current one."""
+        """Forget a KEK's bytes. Raises KeyGone for an unknown one, KeyRefused for the current one."""
         kek = self.find(key_id)
         if kek is None:
             raise KeyGone(f"the keyring has no key {key_id}")

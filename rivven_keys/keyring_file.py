@@ -1,9 +1,9 @@
 """The provider `file`: KEKs in a keyring on this machine, mode 0600, optionally sealed with a passphrase.
 
-A driver. Every call reads the file, which costs microseconds, and decodes it when it is another one: what
-another process has changed is seen, and a keyring that is taken away is noticed at once. A change happens
-under a lock, to a file that has just been read, and is durable before it counts. Destroying a KEK is complete
-when it returns; copies of the file elsewhere are not its business, as `rivven keys shred` says.
+Every call reads the file, which takes microseconds, and decodes it if it has changed. Changes by other
+processes and a removed keyring are therefore noticed at once. A change rereads the file under a lock, and is
+durable before it takes effect. Destroying a KEK is complete when the call returns, but does not affect other
+copies of the file, as `rivven keys shred` points out.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ Entropy = Callable[[int], bytes]
 
 
 class KeyringAway(KeyGone):
-    """There is no keyring, which says nothing about the keys in it."""
+    """The keyring is missing. This does not mean that its keys were destroyed."""
 
 
 class KeyringFile:
@@ -149,7 +149,7 @@ class KeyringFile:
             self._forget()
 
     def create(self) -> str:
-        """Make the file with a first KEK, and its directory; its id. Raises KeyRefused if there is one."""
+        """Create the directory and file with a first KEK; return its id. Raises KeyRefused if it exists."""
         key_file.make_directory(self._files, self._path.rpartition("/")[0] or ".")
         with self._lock, self._exclusively():
             with disk_failures(self._path):
@@ -172,7 +172,7 @@ class KeyringFile:
 
     @contextmanager
     def _changing(self, erase: bool = False) -> Iterator[Keyring]:
-        """The keyring, to be changed; stored when the block ends well, read again when it does not."""
+        """Yield the keyring for changes. It is stored if the block succeeds, and reread if it fails."""
         with self._lock, self._exclusively():
             keyring = self._load()
             try:
@@ -184,7 +184,7 @@ class KeyringFile:
 
     @contextmanager
     def _not_away(self) -> Iterator[None]:
-        """A missing file is an outage here: "gone" would be taken for the destruction of a key."""
+        """Treat a missing file as an outage, because KeyGone would mean that a key was destroyed."""
         try:
             yield
         except KeyringAway as error:
@@ -222,7 +222,7 @@ class KeyringFile:
         return self._keyring
 
     def _store(self, keyring: Keyring, erase: bool = False) -> None:
-        """Write the file; it counts once this returns."""
+        """Write the file. The change is in effect when this returns."""
         content = keyring.encode()
         flags, payload = (SEALED, self._seal(content)) if self._passphrase is not None else (0, content)
         key_file.replace(self._files, self._path, MAGIC, payload, flags, erase=erase)

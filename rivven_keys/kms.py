@@ -1,9 +1,9 @@
 """The provider `kms`: KEKs in AWS KMS, wrapping by `Encrypt` and `Decrypt` with an encryption context.
 
-A driver; needs the extra `aws`. A KEK is a KMS key, and its id the key's own ARN, never an alias: an alias
-may be pointed elsewhere and then says nothing about what wrapped a blob. The service's own yearly rotation
-happens behind one ARN and cannot be seen here. Errors name operation, key and the service's error code,
-never its message, which may quote a request.
+It needs the extra `aws`. A KEK is a KMS key, and its id the key's own ARN, never an alias: an alias may be
+pointed elsewhere and then says nothing about what wrapped a blob. The service's own yearly rotation happens
+behind one ARN and cannot be seen here. Errors name operation, key and the service's error code, never its
+message, which may quote a request.
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ class KmsProvider:
         return new_arn
 
     def _left_over(self, alias: str) -> str | None:
-        """The key of a rotation that failed, unless its owner has taken it away since."""
+        """The key left by a failed rotation, unless its owner has removed it since."""
         arn = self._unused.get(alias)
         return arn if arn is not None and _state(self._metadata(arn)) == "enabled" else None
 
@@ -207,7 +207,7 @@ class KmsProvider:
         return new_arn
 
     def _discard(self, alias: str, new_arn: str) -> None:
-        """Have a key deleted that was made in vain; nothing was ever wrapped with it."""
+        """Schedule the deletion of a new key that never wrapped anything."""
         try:
             days = self._config.deletion_days
             self._call("ScheduleKeyDeletion", new_arn, bare=True, PendingWindowInDays=days)
@@ -237,7 +237,7 @@ class KmsProvider:
         return Destruction(False, _ms(answer.get("DeletionDate")))
 
     def state(self, key_id: str) -> KekState:
-        """A key the service does not know any more was destroyed, if it is one the service would know."""
+        """A key that the service cannot find counts as destroyed, but only if it would be visible there."""
         self._check_ours(key_id, self._reference())
         try:
             found = _state(self._certainly(key_id))
@@ -251,7 +251,7 @@ class KmsProvider:
         return found
 
     def _certainly(self, key_id: str) -> dict[str, Any]:
-        """A key's description. Raises KeyGone only where that is the last word about the key."""
+        """A key's description. Raises KeyGone only if the key is certainly gone."""
         try:
             found = self._metadata(key_id)
         except KeyGone as error:
@@ -262,7 +262,7 @@ class KmsProvider:
         return found
 
     def describe(self, key: str) -> list[KekInfo]:
-        """The current key and those it followed, as far as `rotate` made them."""
+        """The current key and its predecessors, as far as `rotate` created them."""
         current = self._metadata(self._target(key))
         found = [_info(self._arn(current), current, current=True)]
         description = str(current.get("Description", ""))
@@ -289,7 +289,7 @@ class KmsProvider:
     # -- keys ------------------------------------------------------------------------------------------------
 
     def _target(self, key: str) -> str:
-        """What to name in a request: an alias this process has just moved is where it was moved to."""
+        """The key to name in a request. An alias that this process just moved resolves to its new target."""
         name = key or self._key
         with self._lock:
             moved = self._moved.get(name)
@@ -308,22 +308,22 @@ class KmsProvider:
         return metadata
 
     def _arn(self, answer: Mapping[str, Any]) -> str:
-        """The key's ARN in an answer; anything else could not be told from another key later."""
+        """The key's ARN from a response. Nothing else identifies the key reliably later."""
         arn = answer.get("Arn", answer.get("KeyId"))
         if not isinstance(arn, str) or len(arn) > KEY_ID_CHARACTERS_MAX or ARN.match(arn) is None:
             raise ProviderUnavailable("the service does not answer with the ARN of a key")
         return arn
 
     def _reference(self) -> str:
-        """The default key, beside which another can be said to be gone. Raises KeyProviderError, but not
-        KeyGone: that this one is gone is no word about another."""
+        """The default key, which is the reference for deciding that another key is gone. Raises
+        KeyProviderError, but not KeyGone, because a missing default key proves nothing about another."""
         try:
             return self.current_id("")
         except KeyGone as error:
             raise KeyRefused(str(error)) from None
 
     def _check_ours(self, key_id: str, current: str) -> None:
-        """Refuse keys an answer "not found" would prove nothing about. `current` is one that is found."""
+        """Refuse keys for which "not found" would prove nothing. `current` is a key known to exist."""
         ours, other = ARN.match(current), ARN.match(key_id)
         if ours is None or other is None:
             raise KeyRefused(f"{key_id} is not the ARN of a key")
@@ -352,7 +352,7 @@ class KmsProvider:
     ) -> dict[str, Any]:
         """One call about a key; raises KeyProviderError.
 
-        `named`: the key is a parameter of the operation; `bare`: by its id without the ARN around it.
+        With `named` the key is passed as a parameter. With `bare` its id is passed instead of its ARN.
         """
         if named:
             parameters["KeyId"] = _bare(key_id) if bare else key_id
@@ -397,12 +397,12 @@ class KmsProvider:
 
 
 def _not_yet(error: KeyGone) -> ProviderUnavailable:
-    """What "not found" means where it may only be the service's delay."""
+    """The error for a "not found" that may only be caused by the service's delay."""
     return ProviderUnavailable(f"{error}, or it is not known everywhere yet: asked again later")
 
 
 def _refusal(key_id: str, error: ClientError) -> KeyProviderError:
-    """What a refusal means to us; the operation may also be that of the token service (AssumeRole)."""
+    """Translate a refusal into our error. It may also come from the token service (AssumeRole)."""
     code = str(error.response.get("Error", {}).get("Code", "unknown"))[:64]
     status = int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
     text = f"{error.operation_name} with {key_id}: {code}"
@@ -423,7 +423,7 @@ def _alias_of(name: str) -> str | None:
 
 
 def _bare(key_id: str) -> str:
-    """The key's id without the ARN around it, for operations within the own account."""
+    """The key's id without the ARN around it, for operations within our own account."""
     return key_id.rpartition(":key/")[2]
 
 

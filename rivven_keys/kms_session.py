@@ -1,7 +1,6 @@
-"""Credentials, region and limits of requests to AWS: what every client of the provider `kms` is made with.
+"""Sets up the credentials, region and request limits for every AWS client of the provider `kms`.
 
-A driver; needs the extra `aws`. It asks nobody for a key. Secrets of the configuration go to the SDK and are
-not kept beside it.
+It needs the extra `aws` and requests no keys. Configured secrets are passed to the SDK and not kept here.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ def client_config(config: KmsSettings) -> ClientConfig:
 
 
 def open_session(config: KmsSettings) -> Any:
-    """Credentials: those of the configuration or the SDK's own chain, and the role taken with them."""
+    """Use the configured credentials or the SDK's own chain, and assume the role if there is one."""
     core = botocore.session.Session()
     if config.access_key_id is not None and config.secret_access_key is not None:
         try:
@@ -58,7 +57,7 @@ def open_session(config: KmsSettings) -> Any:
 
 
 class _AssumedRole(CredentialProvider):  # type: ignore[misc]
-    """Credentials of a role, taken again before they expire."""
+    """Credentials of a role, renewed before they expire."""
 
     METHOD = "assume-role"
     CANONICAL_NAME = "custom-rivven-role"

@@ -1,4 +1,4 @@
-"""The seam to whoever keeps the key encryption keys (KEKs): a keyring file, a KMS, a transit server. Pure.
+"""The interface to providers of key encryption keys (KEKs): a keyring file, a KMS or a transit server.
 
 A provider wraps small keys of ours and opens them again; its own keys never leave it. Every call may block
 for as long as the provider's own time limits allow, so it runs on a thread; every call is thread-safe. No
@@ -62,7 +62,7 @@ class WrappedKey(NamedTuple):
 
 
 class Destruction(NamedTuple):
-    """How far the destruction of a KEK is."""
+    """The progress of a KEK's destruction."""
 
     complete: bool
     """The provider has confirmed that nobody, not even it, can use the KEK again."""
@@ -108,18 +108,18 @@ class KeyLifecycle(Protocol):
     """What `rivven keys` needs of a provider; every built-in one has it."""
 
     def rotate(self, key: str) -> str:
-        """Make a new version or KEK, current from now on, durably; its id. Raises KeyProviderError."""
+        """Durably create a new current version or KEK, and return its id. Raises KeyProviderError."""
         ...
 
     def destroy(self, key_id: str) -> Destruction:
-        """Destroy a KEK for ever, or ask again how far that is. Never the current one: KeyRefused. KeyGone is
-        taken for its destruction, and so not raised where it may merely not be seen."""
+        """Destroy a KEK permanently, or poll its destruction. Raises KeyRefused for the current KEK. Callers
+        treat KeyGone as destruction, so do not raise it for a key that may only be invisible."""
         ...
 
     def state(self, key_id: str) -> KekState:
-        """Where one KEK is now; changes nothing. "destroyed" only where the provider has confirmed that, not
-        where it may merely not be seen. Raises KeyProviderError: KeyGone for one never heard of, if the
-        provider can tell that."""
+        """Read a KEK's state. It is "destroyed" only if the provider confirms that, not if the key may only
+        be invisible. Raises KeyProviderError, which is KeyGone if the provider can tell that the key never
+        existed."""
         ...
 
     def describe(self, key: str) -> list[KekInfo]:
@@ -127,12 +127,12 @@ class KeyLifecycle(Protocol):
         ...
 
     def close(self) -> None:
-        """Give connections back; never raises."""
+        """Release the connections. It never raises."""
         ...
 
 
 class BuiltInProvider(KeyProvider, KeyLifecycle, Protocol):
-    """Both halves."""
+    """A provider that implements both `KeyProvider` and `KeyLifecycle`."""
 
 
 @dataclass(frozen=True, slots=True)

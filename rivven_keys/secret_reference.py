@@ -69,7 +69,7 @@ class SecretReference:
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: object, handler: object) -> Any:
-        """How a field of a pydantic model is read, where there is pydantic."""
+        """Tell pydantic, if it is installed, how to parse a field of this type."""
         from pydantic_core import core_schema
 
         return core_schema.no_info_after_validator_function(

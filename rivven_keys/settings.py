@@ -1,4 +1,4 @@
-"""What the providers that are services have to know: values only, nothing is opened here.
+"""The settings of the KMS and Vault providers. They are plain values; nothing is opened here.
 
 The sections `kms` and `vault` of the broker's configuration have the same fields, with the same meaning.
 """

@@ -1,5 +1,4 @@
-"""Changes that a key service may not have told all its machines yet. A driver: it waits, on the caller's
-thread.
+"""Waits, on the caller's thread, for a change to reach all machines of a key service.
 
 AWS KMS is eventually consistent, and so are standbys and replicas of Vault: shortly after a change a key that
 lives may be "not found". Nothing may rest on such an answer, least of all a certificate of erasure.
@@ -27,7 +26,7 @@ T = TypeVar("T")
 
 
 class Settling:
-    """What this process changed, and what it was shown. Safe to use from several threads."""
+    """Tracks the keys that this process has changed or seen. Safe to use from several threads."""
 
     def __init__(self, clock: Clock, patience_s: float, *, earlier_changes: bool) -> None:
         """`patience_s` is how long a call waits for a key to appear. With `earlier_changes` another process
@@ -41,7 +40,7 @@ class Settling:
         self._lock = threading.Lock()
 
     def changed(self, *names: str) -> None:
-        """Something about these keys was changed now."""
+        """Record that these keys were just changed."""
         with self._lock:
             for name in names:
                 self._changed.pop(name, None)
@@ -50,7 +49,7 @@ class Settling:
                     del self._changed[next(iter(self._changed))]
 
     def shown(self, name: str, *, changed_since: bool = False) -> None:
-        """The service knows the key; `changed_since`: and tells of a later change than ours."""
+        """Record that the service knows the key. `changed_since` means it reports a change after ours."""
         with self._lock:
             if len(self._shown) < REMEMBERED_MAX:
                 self._shown[name] = None
@@ -70,7 +69,7 @@ class Settling:
         return name in self._shown or self._clock.monotonic() - self._began >= SETTLE_SECONDS
 
     def patiently(self, call: Callable[[], T], done: Callable[[T], bool] = lambda _result: True) -> T:
-        """The result of a call, repeated while it says KeyGone or is not `done` and patience lasts."""
+        """Repeat a call while it raises KeyGone or is not `done`, for at most `patience_s`."""
         waited, pause = 0.0, PAUSE_SECONDS_MIN
         while True:
             out_of_time = waited >= self._patience_s or self._closed.is_set()
@@ -86,5 +85,5 @@ class Settling:
             pause = min(pause * 2, PAUSE_SECONDS_MAX)
 
     def close(self) -> None:
-        """Wait for nothing any more."""
+        """Stop all waiting."""
         self._closed.set()

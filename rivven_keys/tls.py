@@ -17,8 +17,8 @@ def client_context(ca_path: Path | str | None = None) -> ssl.SSLContext:
     """The context of a connection of ours to another server: peers are verified, names included, against
     `ca_path`, which is read now, or the system's authorities. Raises OSError or ssl.SSLError."""
     context = ssl.create_default_context(cafile=ca_path)
-    # From 3.13 on Python takes RFC 5280 at its word, and refuses authorities that people have and every other
-    # program takes; before, it wants the root of an intermediate that is trusted. Here all are the same.
+    # Python 3.13 and later apply RFC 5280 strictly and refuse authorities that other programs accept. Older
+    # versions require the root of a trusted intermediate. These flags make all versions behave the same.
     context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -1,9 +1,9 @@
 """The provider `vault`: KEKs in the transit engine of Vault or OpenBao.
 
-A driver; needs the extra `vault`. A KEK is one version of a transit key, its id ``NAME:vVERSION``. The
-context of a wrapped key goes with it as associated data, so it opens nowhere else. A server that ignores
-associated data, as old ones do without a word, gets nothing new to wrap. Errors name key and request, never
-what the server wrote, which may quote what it was sent.
+It needs the extra `vault`. A KEK is one version of a transit key, its id ``NAME:vVERSION``. The context of a
+wrapped key goes with it as associated data, so it opens nowhere else. A server that ignores associated data,
+as old ones silently do, gets nothing new to wrap. Errors name key and request, never what the server wrote,
+which may quote what it was sent.
 """
 
 from __future__ import annotations
@@ -156,9 +156,9 @@ class VaultProvider:
         return plain
 
     def _open_unbound(self, name: str, blob: str, refusal: KeyMismatch) -> dict[str, Any]:
-        """Open what was wrapped while the server ignored associated data; it knows of none.
+        """Unwrap a key that was wrapped while the server ignored associated data.
 
-        What is bound to a use does not open this way. Raises `refusal` then, and KeyProviderError.
+        A key that is bound to a context fails here and raises `refusal`. Also raises KeyProviderError.
         """
         try:
             answer = self._session.post(f"{self._mount}/decrypt/{name}", {"ciphertext": blob})
@@ -174,9 +174,8 @@ class VaultProvider:
         return answer
 
     def _binds_context(self, name: str, blob: str) -> bool:
-        """Whether something wrapped stays closed for another use than its own. Once it does that is
-        remembered; until then it is tried again, since servers are updated. Raises KeyProviderError.
-        """
+        """Whether the server refuses to unwrap a key under a different context. Only True is cached, because
+        the server may be upgraded. Raises KeyProviderError."""
         if not self._binds.get(name):
             body = {"ciphertext": blob, "associated_data": _associated(_OTHER_USE)}
             try:
@@ -225,7 +224,7 @@ class VaultProvider:
     # -- lifecycle -------------------------------------------------------------------------------------------
 
     def rotate(self, key: str) -> str:
-        """Make a new version. One that was asked for before, and not seen, is taken instead of another."""
+        """Create a new version, or use one that an earlier request created without our seeing it."""
         name = self._named(key)
         latest = self._read(name).latest  # a key that is not there is refused as such
         before = self._rotated.setdefault(name, latest)
@@ -241,8 +240,8 @@ class VaultProvider:
     def destroy(self, key_id: str) -> Destruction:
         """Trim the version away. Complete when the server has confirmed that.
 
-        Versions can only be trimmed from the oldest on, so an older one that is still there must be
-        destroyed first: KeyRefused. What the server's own backups hold is its operator's to destroy.
+        Versions can only be trimmed from the oldest on, so an older one that is still there must be destroyed
+        first: KeyRefused. The server's operator must destroy any copies in its backups.
         """
         name, version = _split(key_id)
         key = self._with_version(name, version)
@@ -268,8 +267,8 @@ class VaultProvider:
         return _state(self._with_version(name, version), version)
 
     def _with_version(self, name: str, version: int) -> TransitKey:
-        """A key that has, or had, this version. Raises KeyGone only where that is the last word about it: a
-        standby may not have heard of the key or the version yet."""
+        """A key that has, or had, this version. Raises KeyGone only if that is certain, because a standby may
+        not have heard of the key or the version yet."""
         try:
             key = self._read(name)
             if version <= key.latest:
@@ -321,7 +320,7 @@ class VaultProvider:
         return name
 
     def _read(self, name: str) -> TransitKey:
-        """Raises KeyProviderError: KeyGone without it, KeyRefused when it is not a kind we can use."""
+        """Raises KeyProviderError: KeyGone for a missing key, and KeyRefused for an unsupported kind."""
         try:
             answer = self._session.get(f"{self._mount}/keys/{name}")
         except KeyGone:

@@ -1,7 +1,7 @@
 """Requests to Vault or OpenBao: logging in, keeping the token alive, saying what a failure means.
 
-A driver; needs the extra `vault`. The token lives here and nowhere else. It is renewed by a thread of its own
-long before it ends, because a broker may need no key for days; when that fails, AppRole and Kubernetes log in
+It needs the extra `vault`. The token lives here and nowhere else. It is renewed by a thread of its own long
+before it expires, because a broker may need no key for days; when that fails, AppRole and Kubernetes log in
 again. Errors name the request and what kind of refusal it was, never what the server wrote.
 """
 
@@ -55,7 +55,7 @@ _log = logging.getLogger("rivven.keys.vault")
 
 
 class _Connection(HTTPSConnection):
-    """TLS as of all connections that the broker makes, with the authorities as their file is now."""
+    """Uses the broker's usual TLS settings for outgoing connections, with the current CA file."""
 
     def connect(self) -> None:
         self.ssl_context = client_context(self.ca_certs)
@@ -76,7 +76,7 @@ class _Transport(requests.adapters.HTTPAdapter):
 
 
 class InvalidRequest(KeyProviderError):
-    """The server understood and says no (status 400); `errors` are its words, for comparison only."""
+    """The server rejected the request (status 400). `errors` holds its messages, for comparison only."""
 
     def __init__(self, message: str, errors: tuple[str, ...]) -> None:
         super().__init__(message)
@@ -103,7 +103,7 @@ class VaultSession:
         self._lease = 0.0
         self._renewable = False
         self._refused_at = float("-inf")
-        # At level DEBUG these name paths and hosts; nothing of theirs is worth a risk.
+        # These libraries log paths and hosts at level DEBUG, which is not worth the risk.
         for library in ("hvac", "urllib3"):
             quiet = logging.getLogger(library)
             quiet.setLevel(max(quiet.level, logging.INFO))
@@ -113,7 +113,7 @@ class VaultSession:
         return self._authenticated("get", path, None, ATTEMPTS)
 
     def post(self, path: str, body: Mapping[str, object], *, repeatable: bool = True) -> dict[str, Any]:
-        """As `get`. `repeatable`: doing it twice is doing it once."""
+        """Like `get`. `repeatable` means that the request is idempotent."""
         return self._authenticated("post", path, body, ATTEMPTS if repeatable else 1)
 
     def close(self) -> None:
@@ -194,7 +194,7 @@ class VaultSession:
             return self._token or self._log_in()
 
     def _token_after(self, refused: str) -> str | None:
-        """Another token than the refused one, or None when there is none to be had now."""
+        """A replacement for the refused token, or None if none is available now."""
         with self._logging_in:
             if self._token not in ("", refused):
                 return self._token
@@ -236,7 +236,7 @@ class VaultSession:
         return _auth_of(answer)
 
     def _described(self, token: str) -> dict[str, Any]:
-        """A token of the configuration, with the lease the server knows of it."""
+        """The configured token, with the lease that the server reports for it."""
         try:
             data = self._request("get", "auth/token/lookup-self", None, token, ATTEMPTS).get("data") or {}
         except (_Denied, KeyRefused, KeyGone, InvalidRequest):
@@ -260,7 +260,7 @@ class VaultSession:
         return token
 
     def _renew(self) -> None:
-        """Body of the thread: keep the token alive until `close` or until it has no end any more."""
+        """The thread's loop, which renews the token until `close` or until it has no expiry."""
         delay = renewal_delay(self._lease)
         while not self._ended.wait(delay):
             with self._lock:
@@ -276,7 +276,7 @@ class VaultSession:
                 delay = renewal_delay(lease / 10)
 
     def _prolong(self, token: str, lease: float, renewable: bool) -> None:
-        """Renew, or log in again when the server gives less and less (the token's own maximum is near)."""
+        """Renew the token, or log in again when leases get shorter because its maximum lifetime is near."""
         if renewable:
             try:
                 granted = _auth_of(self._request("post", "auth/token/renew-self", {}, token, ATTEMPTS))
@@ -291,7 +291,7 @@ class VaultSession:
 
 
 class _Denied(KeyRefused):
-    """Status 403: an ended token or a policy; the server does not say which."""
+    """Status 403, caused by an expired token or by a policy. The server does not say which."""
 
 
 def renewal_delay(lease_seconds: float) -> float:
@@ -300,7 +300,7 @@ def renewal_delay(lease_seconds: float) -> float:
 
 
 def _refusal(what: str, error: exceptions.VaultError) -> KeyProviderError:
-    """What an error status means to us."""
+    """Translate an error status into our error."""
     words = tuple(str(message) for message in error.errors or ())
     if isinstance(error, exceptions.Forbidden | exceptions.Unauthorized):
         return _Denied(f"{what}: permission denied")

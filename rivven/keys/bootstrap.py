@@ -1,8 +1,8 @@
-"""The bootstrap file: a clear file in the data directory with the wrapped metadata key. A driver; blocks.
+"""The unencrypted bootstrap file of the data directory, which holds the wrapped metadata key. Calls block.
 
 JSON: ``{"version": 1, "cluster": ..., "provider": ..., "kek": ..., "wrapped": base64}``. Everything else that
 is sealed outside of topics has its own key derived from the metadata key (HKDF-SHA256, RFC 5869), so that no
-two formats ever share one. A file that is not as written is refused by name and never replaced.
+two formats ever share one. A damaged file is reported by name and never replaced.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class MetadataKey:
         return self._derive(_SECRETS)
 
     def rewrap(self, provider: KeyProvider) -> bool:
-        """Wrap it under the newest KEK, durably; False when it was. Raises KeyProviderError."""
+        """Durably wrap the key under the newest KEK; False if it already was. Raises KeyProviderError."""
         with self._lock:
             if provider.current_id("") == self._wrapped.key_id:
                 return False
@@ -110,7 +110,7 @@ class MetadataKey:
             return True
 
     def wipe(self) -> None:
-        """Overwrite the key in memory; what was derived from it stays with whoever asked."""
+        """Overwrite the key in memory. Derived keys that callers hold are not affected."""
         self._secret[:] = bytes(len(self._secret))
 
     def _derive(self, purpose: bytes) -> bytes:

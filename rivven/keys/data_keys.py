@@ -33,7 +33,7 @@ class DataKeys:
         return len(self._kept)
 
     def get(self, header: SegmentHeader, unwrap: Callable[[SegmentHeader], Sealer]) -> Sealer:
-        """The sealer of a segment, from `unwrap` when it is not here; what that raises."""
+        """A segment's sealer. A cache miss calls `unwrap` and passes on its exceptions."""
         with self._lock:
             kept = self._kept.get(header)
             sealer = unwrap(header) if kept is None else kept.sealer
@@ -46,7 +46,7 @@ class DataKeys:
             self._keep(header, sealer)
 
     def sweep(self) -> None:
-        """Drop what nobody used for too long."""
+        """Drop the keys that have been idle for too long."""
         with self._lock:
             self._drop_old(self._monotonic())
 
@@ -57,7 +57,6 @@ class DataKeys:
                 del self._kept[header]
 
     def clear(self) -> None:
-        """Drop all."""
         with self._lock:
             self._kept.clear()
 

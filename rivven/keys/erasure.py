@@ -1,7 +1,7 @@
-"""An erasure: what is being shredded, how far it has come, and how it is written down. Pure.
+"""The record of an erasure: what is being shredded, its progress, and its stored form.
 
 The record is stored before the first step and after each one, so that a crash at any point is followed by the
-same steps again; none of them does harm twice.
+same steps again; each is safe to repeat.
 
     planned -> deleted (topic, files, caches) -> forgotten (topic keys) -> renewed (a fresh KEK)
       -> rewrapped (everything else under it) -> destroyed (the old KEKs) -> certificate written, record gone
@@ -45,7 +45,7 @@ class MalformedErasure(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class ErasedSegment:
-    """One segment file. `end_offset` is the first offset behind it; no `topic_key_id`: it was in plain."""
+    """A segment file. `end_offset` is exclusive. Without a `topic_key_id` it was unencrypted."""
 
     base_offset: int
     end_offset: int
@@ -55,7 +55,7 @@ class ErasedSegment:
 
 @dataclass(frozen=True, slots=True)
 class FormerlyPlain:
-    """A segment that stood on the disk in plain when a re-encryption was asked for, at `seen_ms`."""
+    """A segment that was unencrypted on disk at `seen_ms`, when a re-encryption was requested."""
 
     base_offset: int
     end_offset: int
@@ -140,11 +140,11 @@ class Erasure:
         return max((kek.until_ms for kek in self.old_keks if kek.until_ms is not None), default=None)
 
     def at(self, step: Step) -> Erasure:
-        """The same with this step done."""
+        """A copy with this step marked as done."""
         return replace(self, step=step)
 
     def with_destroyed(self, key_id: str, until_ms: int | None) -> Erasure:
-        """The same after the provider's answer for one old KEK."""
+        """A copy with the provider's answer for one old KEK."""
         keks = tuple(
             replace(kek, done=True, until_ms=until_ms) if kek.key_id == key_id else kek
             for kek in self.old_keks
@@ -162,7 +162,7 @@ def partition_of(index: int, plaintext_history: bool, segments: Iterable[ErasedS
 def with_formerly_plain(
     partition: ErasedPartition, known: Iterable[FormerlyPlain], more: int
 ) -> ErasedPartition:
-    """The partition with what is known to have been in plain, without what still is."""
+    """Add the segments that were once unencrypted to the partition, except those that still are."""
     present = {segment.base_offset for segment in partition.segments if segment.topic_key_id is None}
     rewritten = tuple(segment for segment in known if segment.base_offset not in present)
     return replace(
@@ -188,7 +188,7 @@ def encode(erasure: Erasure) -> dict[str, Any]:
 
 
 def decode(content: Mapping[str, Any]) -> Erasure:
-    """The record back. Raises MalformedErasure."""
+    """The inverse of `encode`. Raises MalformedErasure."""
     try:
         fields = dict(content)
         kind, version = fields.pop("kind"), fields.pop("version")

@@ -1,8 +1,8 @@
 """Erasure certificates: what was erased, by whom, under which keys, and what that does not cover.
 
-Pure. A certificate is one JSON object; its signature is Ed25519 over the canonical form of the object without
-the field ``signature``: keys sorted, no white space, ASCII with escapes (``jq -acSj 'del(.signature)'``).
-Drawn in docs/formats.md. It states its limits, because whoever reads it was not there.
+A certificate is one JSON object; its signature is Ed25519 over the canonical form of the object without the
+field ``signature``: keys sorted, no white space, ASCII with escapes (``jq -acSj 'del(.signature)'``). See
+docs/formats.md. It states its own limits, because its readers did not witness the erasure.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def completion_of(
     pending: dict[str, Any], certificate_id: str, completed_ms: int, key_id: str, sign: Sign
 ) -> bytes:
     """The signed certificate that completes a `pending` one, whose fields it repeats, once the provider has
-    destroyed the last key. The first one stays what it is: this one names it."""
+    destroyed the last key. It refers to the first one, which is unchanged."""
     keks = [{**key, "destroyed": True} for key in pending["key_encryption_keys"]]
     fields = {
         **pending,
@@ -145,7 +145,7 @@ def _parsed(content: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
 
 
 def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """JSON allows a name twice, and readers disagree about which counts; a signed document must not."""
+    """Refuse repeated names. JSON allows them, but parsers disagree on which value applies."""
     found = dict(pairs)
     if len(found) != len(pairs):
         raise CertificateRefused("a name stands twice in it")

@@ -1,7 +1,7 @@
 """Completes erasure certificates that were pending, once the provider has destroyed the last key.
 
-Driver; belongs to the event loop. It only looks: a destruction that somebody called off is reported and not
-asked for again, because whoever may do that at the provider had a reason.
+It runs on the event loop and only polls. A cancelled destruction is reported but not requested again, because
+the person who cancelled it at the provider had a reason.
 """
 
 from __future__ import annotations
@@ -65,28 +65,28 @@ class ErasureCompletion:
 
     @property
     def called_off(self) -> int:
-        """Those among them that do not come to an end by themselves."""
+        """The pending certificates that will not complete without intervention."""
         return len(self._problems)
 
     async def follow(self) -> None:
-        """Look now and again, for ever."""
+        """Poll periodically until cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(CHECK_SECONDS)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
-        """Every certificate, after a look if the last one is not of this moment. Raises KeyProviderError."""
+        """Every certificate. Polls first unless that was just done. Raises KeyProviderError."""
         now = self._clock.monotonic()
         if self._looked_at is None or now - self._looked_at >= LIST_SECONDS:
             if self._listed is None or self._listed.done():
                 self._listed = self._tasks.spawn(self.look(), "completion of erasures")
-            # A slow provider: they are listed as they are.
+            # If the provider is slow, list the certificates in their current state.
             await asyncio.wait({self._listed}, timeout=LIST_SECONDS)
         found = await asyncio.to_thread(self._files.certificates)
         return [replace(certificate, problem=self._problems.get(certificate.id, "")) for certificate in found]
 
     async def look(self) -> None:
-        """Complete what can be; a failure is logged, and the next look comes."""
+        """Complete the certificates that are ready. A failure is logged and retried at the next poll."""
         async with self._looking:
             self._looked_at = self._clock.monotonic()
             try:

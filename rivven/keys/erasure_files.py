@@ -1,15 +1,15 @@
-"""What operations on keys leave in the key store: the running erasure, certificates, and KEKs once used.
+"""Keeps the running erasure, the certificates and the history of KEKs in the key store.
 
-Driver; blocks. Certificates are JSON, ``certificates/<id>.json``; the KEKs are a framed file, ``keks``:
+Calls block. Certificates are JSON, ``certificates/<id>.json``; the KEKs are a framed file, ``keks``:
 
     "RVKH" frame, JSON: {KEK id: name of its key}
 
-and so are the segments of a topic that stood in plain before a re-encryption, ``plain/<topic id>``:
+and so are the segments of a topic that were unencrypted before a re-encryption, ``plain/<topic id>``:
 
     "RVKP" frame, JSON: {partition: {"listed": [[base, end, bytes, seen ms]...], "more": count}}
 
-A provider lists the KEKs of a name it has now; an alias of a KMS forgets where it pointed before, and a KEK
-that wrapped a key once must be destroyed with it.
+Every KEK that ever wrapped a key must be destroyed with it. The history is needed because a provider lists
+only the present KEKs of a name, and a KMS alias forgets its earlier targets.
 """
 
 from __future__ import annotations
@@ -61,16 +61,16 @@ class ErasureFiles:
     # -- the running erasure ---------------------------------------------------------------------------------
 
     def load_erasure(self) -> Erasure | None:
-        """What was under way. Raises MalformedErasure and KeyProviderError."""
+        """The unfinished erasure, if any. Raises MalformedErasure and KeyProviderError."""
         found = self._store.operation()
         return None if found is None else decode(found)
 
     def save_erasure(self, erasure: Erasure) -> None:
-        """Remember it durably. Raises KeyProviderError."""
+        """Store the running erasure durably. Raises KeyProviderError."""
         self._store.set_operation(encode(erasure))
 
     def clear_erasure(self) -> None:
-        """Nothing is under way. Raises KeyProviderError."""
+        """Record that no erasure is running. Raises KeyProviderError."""
         self._store.set_operation(None)
 
     # -- certificates ----------------------------------------------------------------------------------------
@@ -92,7 +92,7 @@ class ErasureFiles:
             return self._files.open(path, "read").read(CERTIFICATE_BYTES_MAX, 0)
 
     def certificates(self) -> list[CertificateEntry]:
-        """What there is, without checking signatures. Raises KeyProviderError."""
+        """List the certificates without checking their signatures. Raises KeyProviderError."""
         with disk_failures(self._certificates):
             if not self._files.exists(self._certificates):
                 return []
@@ -148,7 +148,7 @@ class ErasureFiles:
     # -- segments once in plain ------------------------------------------------------------------------------
 
     def plain_segments(self, topic_id: UUID) -> PlainSegments:
-        """What is remembered of a topic. Raises KeyProviderError."""
+        """The segments of a topic that were once unencrypted. Raises KeyProviderError."""
         path = f"{self._plain}/{topic_id}"
         found = key_file.read(self._files, path, PLAIN_MAGIC, "list of plain segments")
         if found is None:
@@ -210,7 +210,7 @@ class ErasureFiles:
             raise KeyFileRefused(f"{self._keks}: does not hold a list of KEKs") from None
 
     def remember_keks(self, found: Mapping[str, str]) -> dict[str, str]:
-        """Add KEKs, durably; all of them. Raises KeyProviderError."""
+        """Add KEKs durably and return all known ones. Raises KeyProviderError."""
         with self._keks_changing:  # lists and rotations run on threads of their own: no change may be lost
             known = self.keks()
             if found.keys() <= known.keys():

@@ -1,6 +1,6 @@
-"""The key that signs erasure certificates: a secret of the key store, with every public half kept beside it.
+"""Signs erasure certificates with a secret key of the key store, and keeps all its public keys.
 
-Driver; blocks. The private half is in memory only while something is signed.
+Calls block. The private key is in memory only while something is signed.
 """
 
 from __future__ import annotations
@@ -38,16 +38,15 @@ class ErasureSigning:
         """Two first uses at once would make two keys, over one temporary file."""
 
     def certificate(self, erasure: Erasure) -> bytes:
-        """The signed certificate of a finished erasure; its public key is kept before it is given away."""
+        """Sign the certificate of a finished erasure. The public key is stored before this returns."""
         key, key_id = self._present()
         return certificate_of(erasure, key_id, key.sign)
 
     def completion(
         self, pending: bytes, certificate_id: str, completed_ms: int, destroyed: Collection[str]
     ) -> bytes:
-        """The signed certificate that completes a pending one of ours, all of whose keys are among the
-        `destroyed`. Raises CertificateRefused for one that no key of this key store has signed: what is not
-        proved is not signed again."""
+        """Sign the completion of a pending certificate whose keys are all in `destroyed`. Raises
+        CertificateRefused if no key of this key store signed it, so that unproven claims are never signed."""
         signed_with = signing_key_of(pending)
         pem = self._secrets.public.all(ERASURE_SIGNING).get(signed_with)
         if pem is None:

@@ -114,13 +114,13 @@ class HeldTopic:
 
     @property
     def may_begin_plain(self) -> bool:
-        """Whether a plain segment would not be taken for a forged one; not if its file cannot be read, which
-        may have the mark."""
+        """Whether a new plain segment is safe from being treated as forged. False if the topic's key file
+        cannot be read, because it may carry the mark."""
         return not (self.only_sealed or self.marking or self.refused)
 
     @contextmanager
     def plain_held_back(self) -> Iterator[None]:
-        """Meanwhile no plain segment of it is begun."""
+        """Prevent new plain segments of the topic while the block runs."""
         self.marking += 1
         try:
             yield
@@ -128,7 +128,7 @@ class HeldTopic:
             self.marking -= 1
 
     def wipe(self) -> None:
-        """Nothing is known of it any more; its keys in memory are overwritten."""
+        """Forget the topic's state and overwrite its keys in memory."""
         self.gone = True
         if self.ring is not None:
             self.ring.wipe()
@@ -189,11 +189,11 @@ class HeldTopics:
 
     @property
     def waiting(self) -> list[HeldTopic]:
-        """Topics whose keys could not be had yet."""
+        """Topics whose keys are still unavailable."""
         return [topic for topic in self.topics.values() if not topic.settled]
 
     def held(self, topic_id: UUID) -> HeldTopic:
-        """What is known of a topic, nothing at first."""
+        """The state of a topic, which is empty on first use."""
         topic = self.topics.get(topic_id)
         if topic is None:
             topic = self.topics[topic_id] = HeldTopic(topic_id)
@@ -202,14 +202,14 @@ class HeldTopics:
     # -- one topic; its lock is held -------------------------------------------------------------------------
 
     async def _read_again(self, topic: HeldTopic) -> None:
-        """A file that was refused or missed. Raises KeyProviderError."""
+        """Read a key file again that was refused or missing. Raises KeyProviderError."""
         if (topic.refused or topic.lost) and topic.ring is None:
             topic.stored = await self.run(lambda: self.store.read_topic(topic.topic_id))
             topic.refused = ""
 
     async def mark_only_sealed(self, topic: HeldTopic, mark: bool) -> None:
-        """Say durably whether a topic that has keys is known to have no plain segment. Raises
-        KeyProviderError, with what was before."""
+        """Record durably whether a topic with keys is known to have no plain segment. Raises KeyProviderError
+        and then keeps the previous state."""
         stored = topic.stored
         if stored is not None and stored.only_sealed is not mark:
             changed = replace(stored, only_sealed=mark)
@@ -217,7 +217,7 @@ class HeldTopics:
             topic.stored = changed
 
     async def open_ring(self, topic: HeldTopic) -> None:
-        """Get a topic's keys into memory, if it has any; a file that was refused or missed is read again.
+        """Get a topic's keys into memory, if it has any; a file that was refused or missing is read again.
 
         Raises KeyProviderError.
         """
@@ -240,8 +240,8 @@ class HeldTopics:
         *,
         only_sealed: bool = False,
     ) -> None:
-        """Wrap keys and store them; they count for the topic from then on. `only_sealed` is for the first
-        ones, others keep what is known. Raises KeyProviderError."""
+        """Wrap and store a topic's keys, and start using them. `only_sealed` applies to its first keys; later
+        keys keep the existing mark. Raises KeyProviderError."""
         rewriting = topic.stored is not None and topic.stored.rewriting
         only_sealed = only_sealed or topic.only_sealed
         context = self._context.topic(topic.topic_id)
@@ -271,7 +271,7 @@ class HeldTopics:
             old.wipe()
 
     async def _settle(self, topic: HeldTopic, *, unwritten: bool) -> None:
-        """`unwritten`: nothing of it is on the disk, and no plain segment is begun until this returns."""
+        """`unwritten` means that the topic has no data and gets no plain segment until this returns."""
         async with topic.lock:
             if topic.gone:
                 return
@@ -296,7 +296,7 @@ class HeldTopics:
                 await self.mark_only_sealed(topic, False)
 
     async def start_over(self, topic: HeldTopic) -> bool:
-        """First keys for a topic whose keys are lost; False when they are not. Its lock is held.
+        """Give new keys to a topic whose keys are lost; False if they are not. The caller holds its lock.
 
         Raises KeyProviderError.
         """
@@ -310,7 +310,7 @@ class HeldTopics:
     # -- many topics -----------------------------------------------------------------------------------------
 
     async def settle(self, topics: Sequence[HeldTopic]) -> None:
-        """Ask for the keys of these topics, and go on asking in the background for what was not had."""
+        """Request the keys of these topics, and retry the unavailable ones in the background."""
         await self._try_to_settle(topics)
         if not self._retrying and not all(topic.settled for topic in topics):
             self._retrying = True
@@ -319,8 +319,8 @@ class HeldTopics:
     async def concurrently(
         self, topics: Sequence[HeldTopic], action: Callable[[HeldTopic], Awaitable[None]]
     ) -> ProviderUnavailable | None:
-        """Do something with topics, CALLS_MAX at a time, until the provider is out of reach: asking it for
-        thousands of keys it cannot give would keep it down."""
+        """Process topics CALLS_MAX at a time. Stop when the provider is unreachable, because thousands of
+        failing requests would keep it from recovering."""
         left = deque(topics)
         outage: ProviderUnavailable | None = None
 
@@ -336,7 +336,7 @@ class HeldTopics:
         return outage
 
     async def _try_to_settle(self, topics: Sequence[HeldTopic]) -> None:
-        # First and for all of them: a provider that is out of reach ends what follows.
+        # Do this first for all topics, because an unreachable provider stops the next step.
         await self.concurrently(
             [topic for topic in topics if topic.plain and topic.only_sealed], self._allow_plain
         )
@@ -368,7 +368,7 @@ class HeldTopics:
                     await self.mark_only_sealed(topic, False)
 
     async def _look_at_the_disk(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
-        """Note which of them would get first keys though they had some; those of which nothing is there.
+        """Mark the topics that once had keys but now have none, and return those with no data on disk.
 
         Raises ProviderUnavailable.
         """
@@ -421,7 +421,7 @@ class HeldTopics:
 
 
 def _former_names(topic: HeldTopic, key_name: str) -> tuple[str, ...]:
-    """The names whose KEKs have wrapped its keys before this one does. Raises KeyRefused."""
+    """The key names whose KEKs wrapped the topic's keys before this one. Raises KeyRefused."""
     if topic.frozen:
         raise KeyRefused("the topic is being shredded, so its keys are not wrapped again")
     stored = topic.stored

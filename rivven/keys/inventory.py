@@ -66,7 +66,7 @@ class TopicKeyUse:
 
 @dataclass(frozen=True, slots=True)
 class KekUse:
-    """One KEK and what rests on it."""
+    """One KEK and the keys and data that depend on it."""
 
     name: str
     key_id: str
@@ -91,7 +91,7 @@ class KekUse:
 
 @dataclass(frozen=True, slots=True)
 class KeyInventory:
-    """Everything at one moment."""
+    """A snapshot of all keys and their use."""
 
     provider: str
     keks: tuple[KekUse, ...]
@@ -104,8 +104,8 @@ class KeyInventory:
 
     @property
     def newest_percent(self) -> float:
-        """Sealed bytes whose topic key is wrapped by a current KEK, of all sealed bytes; without any bytes
-        the same of the keys."""
+        """The percentage of sealed bytes whose topic key is wrapped by a current KEK. If there are no sealed
+        bytes, it is the percentage of topic keys."""
         total = sum(kek.stored.stored_bytes for kek in self.keks)
         if total:
             return percent(sum(kek.stored.stored_bytes for kek in self.keks if kek.current), total)
@@ -125,8 +125,8 @@ def take_inventory(
     topics: Iterable[TopicKeyUse],
     metadata_kek: str,
 ) -> KeyInventory:
-    """Sum up. `described` are the provider's KEKs by key name, `known` names of KEKs ever used here by id:
-    those the provider does not list any more are shown when something rests on them."""
+    """`described` holds the provider's KEKs by key name. `known` maps the id of every KEK ever used here to
+    its name. A KEK that the provider no longer lists is shown if something depends on it."""
     found = tuple(topics)
     keys: Counter[str] = Counter()
     topic_count: Counter[str] = Counter()
@@ -158,7 +158,7 @@ def take_inventory(
 
 
 def percent(part: int, whole: int) -> float:
-    """`part` of `whole` in percent, one decimal, never rounded up to 100; 100 of nothing."""
+    """`part` as a percentage of `whole`, to one decimal. Never rounded up to 100; 100 if `whole` is 0."""
     if part >= whole:
         return 100.0
     return min(99.9, round(100 * part / whole, 1))

@@ -43,11 +43,11 @@ class Keks:
         return self._metadata_key.kek_id
 
     def names(self) -> list[str]:
-        """The named keys in use; "" is the configured default and always is."""
+        """The key names in use. They always include "", the configured default."""
         return list(dict.fromkeys(["", *(topic.key_name for topic in self._topic_keys.stored().values())]))
 
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
-        """The KEKs that wrap something now, without what wraps one topic's keys."""
+        """The KEKs that currently wrap a key, optionally ignoring the keys of one topic."""
         return self._topic_keys.kek_ids(besides)
 
     async def described(self, names: Sequence[str] | None = None) -> dict[str, list[KekInfo]]:
@@ -61,8 +61,8 @@ class Keks:
         return found
 
     async def shown(self) -> dict[str, list[KekInfo]]:
-        """As `described`, for people: also names that no topic uses, and the current KEK of each name when
-        the provider does not tell.
+        """Like `described`, but for display. It adds names that no topic uses, and the current KEK of each
+        name that the provider does not describe.
 
         Raises KeyProviderError.
         """
@@ -77,7 +77,7 @@ class Keks:
         return found
 
     async def described_singly(self) -> tuple[dict[str, list[KekInfo]], list[Exception]]:
-        """As `described`, and why some names are not in it: one must not keep the others old."""
+        """Like `described`, but returns errors per name, so one failure does not block other rotations."""
         found: dict[str, list[KekInfo]] = {}
         problems: list[Exception] = []
         for name in self.names():
@@ -98,7 +98,7 @@ class Keks:
         return await asyncio.to_thread(self._files.remember_keks, found)
 
     async def rotate(self, name: str) -> Rotated:
-        """A new KEK for a name, in effect at once; the first one of a name, where the provider makes names.
+        """Create a KEK for a name and use it at once. The name may be new if the provider supports that.
 
         Raises KeyProviderError.
         """
@@ -117,26 +117,26 @@ class Keks:
         return Rotated(name, made, previous, older)
 
     async def rewrap(self) -> None:
-        """Wrap everything under the newest KEK of its name. Raises KeyProviderError when one key was not."""
+        """Wrap everything under the newest KEK of its name. Raises KeyProviderError if any key fails."""
         report = await self.rewrap_all()
         if report.failed:
             raise KeyProviderError(report.failed[0])
 
     async def rewrap_all(self) -> RewrapReport:
-        """As `rewrap`; what failed stands in the report. Raises KeyProviderError when nothing could begin."""
+        """Like `rewrap`, but lists failures in the report. Raises KeyProviderError if it cannot start."""
         left = {topic.wrapped.key_id: topic.key_name for topic in self._topic_keys.stored().values()}
         await asyncio.to_thread(self._files.remember_keks, {**left, self.metadata_kek: ""})
         return await self._topic_keys.rewrap()
 
     def behind(self, described: Mapping[str, Sequence[KekInfo]]) -> bool:
-        """Whether something is under another KEK than the current one of its name."""
+        """Whether any key is wrapped by a KEK that is not the current one of its name."""
         current = {name: info.key_id for name, infos in described.items() for info in infos if info.current}
         used = [("", self.metadata_kek)]
         used += [(topic.key_name, topic.wrapped.key_id) for topic in self._topic_keys.stored().values()]
         return any(kek != current.get(name, kek) for name, kek in used)
 
     def unavailable(self) -> dict[UUID, str]:
-        """Topics whose keys cannot be had now, and why: what wraps them must not be destroyed."""
+        """Topics whose keys are unavailable, with the reasons. Their KEKs must not be destroyed."""
         return self._topic_keys.waiting()
 
     async def forget(self, topic_id: UUID) -> None:
@@ -145,8 +145,8 @@ class Keks:
 
 
 def due(described: Mapping[str, Sequence[KekInfo]], days: int, now_ms: int) -> list[str]:
-    """The names whose current KEK is older than `days`. A provider that does not know when it made one is
-    not asked for another."""
+    """The names whose current KEK is older than `days`. A KEK whose age the provider does not know is never
+    due."""
     return [
         name
         for name, infos in described.items()

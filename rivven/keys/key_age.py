@@ -1,7 +1,7 @@
-"""Replaces KEKs that have grown older than `storage.encryption.key_rotation_days`, without a command.
+"""Automatically replaces KEKs that are older than `storage.encryption.key_rotation_days`.
 
-Driver; belongs to the event loop. What is found too old is rotated and everything is rewrapped, one operation
-at a time with those that `rivven keys` asks for; what could not be done now is tried again soon.
+It runs on the event loop. It rotates an old KEK and rewraps all keys, but never at the same time as an
+operation of `rivven keys`. A failed attempt is soon retried.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class KeyAge:
         self._rewrap = rewrap
 
     async def follow(self) -> None:
-        """Look again and again; ends at once when there is no limit."""
+        """Check the ages periodically. Returns at once if there is no limit."""
         while self._days:
             again = AGAIN_SECONDS
             try:

@@ -1,4 +1,4 @@
-"""Key files on the file system as the log has it; how they are written is in `rivven_keys.key_file`."""
+"""Accesses key files through the log's file system. `rivven_keys.key_file` defines how they are written."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from rivven_keys.key_file import *  # noqa: F403
 
 
 class PrivateFiles(OsFiles):
-    """The real file system, for keys: a file that other users can read or write is not opened, and nothing
-    is locked, and so nothing changed, in a directory where they could put files of their own."""
+    """The real file system, for keys. It does not open a file that other users can read or write. It takes no
+    lock, and so changes nothing, in a directory where other users can create files."""
 
     def lock(self, path: str) -> Lock | None:
         check_directory_of(path)

@@ -1,7 +1,7 @@
 """Operations on the keys of encryption at rest in a running broker, which `rivven keys` asks for.
 
-Driver; implements `keys.operations.KeyService`. One operation at a time changes keys. Shredding that
-was begun is finished after a restart, and after any number of failures of the provider.
+It implements `keys.operations.KeyService`. One operation at a time changes keys. Shredding that was begun is
+finished after a restart, and after any number of failures of the provider.
 """
 
 from __future__ import annotations
@@ -105,8 +105,8 @@ class KeyOperations:
         )
 
     async def start(self) -> None:
-        """Go on with the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
-        # An older copy of the data directory may lack topics: what has keys is not forgotten either.
+        """Resume the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
+        # An older copy of the data directory may lack topics, so also keep every topic that has keys.
         here = {*self._metadata.image.topics_by_id, *self._topic_keys.stored()}
         await asyncio.to_thread(self._files.forget_plain, here)
         await self._shredding.start()
@@ -115,7 +115,7 @@ class KeyOperations:
         self._tasks.spawn(self._uses.keep_counting(), "count of keys")
 
     async def _issued(self) -> None:
-        """A certificate was issued: bring what is counted up to date."""
+        """Update the metrics after a certificate was issued."""
         await self._uses.count()
         self._tasks.spawn(self.completion.look(), "completion of erasures")  # whoever shreds need not wait
 
@@ -128,7 +128,7 @@ class KeyOperations:
 
     @property
     def problem(self) -> str:
-        """Why it came no further."""
+        """Why the running erasure is stalled."""
         return self._shredding.problem
 
     async def inventory(self) -> KeyInventory:
@@ -154,7 +154,7 @@ class KeyOperations:
         return made
 
     async def rewrap(self) -> Rewrapped:
-        """Everything under the newest KEK of its name. Raises RivvenError when one key was not."""
+        """Wrap every key under the newest KEK of its name. Raises RivvenError if any key fails."""
         with self._alone("a rewrap"):
             return await self._rewrap()
 
@@ -181,7 +181,7 @@ class KeyOperations:
         return _shown(found, progress.done_bytes, progress.left_bytes, progress.finished, progress.problem)
 
     async def _note_plain(self, topic: Topic) -> None:
-        """Remember, durably, which segments are in plain before they are rewritten: copies stay so."""
+        """Durably record the plain segments before rewriting them, because their copies stay unencrypted."""
         now_ms = self._clock.now_ms()
         plain = {
             part.partition: [
@@ -194,10 +194,10 @@ class KeyOperations:
         await asyncio.to_thread(self._files.remember_plain, topic.topic_id, plain)
 
     async def start_over(self, topic: str) -> str:
-        """Write a topic whose keys are lost under new ones from now on; what it holds stays unreadable.
+        """Give new keys to a topic whose keys are lost. Its existing records stay unreadable.
 
-        Of the topic of groups that is deleted: a partition of it is read from its beginning or not at all.
-        Returns the id of the topic key that counts. Raises RivvenError.
+        In the groups topic those records are deleted, because its partitions must be read from the beginning.
+        Returns the id of the current topic key. Raises RivvenError.
         """
         found = self._topic(topic)
         if not self._metadata.topic_config(found).encryption_enabled:
@@ -217,12 +217,11 @@ class KeyOperations:
     # -- erasing ---------------------------------------------------------------------------------------------
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic for ever; its certificate. Raises RivvenError; what was begun goes on."""
+        """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
         return await self._shredding.shred(topic, principal, accept_plaintext=accept_plaintext)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
-        """Every certificate of the key store; what is pending and can be is completed. Raises
-        KeyProviderError."""
+        """Every certificate, after completing the pending ones that are ready. Raises KeyProviderError."""
         return await self.completion.certificates()
 
     async def certificate(self, certificate_id: str) -> bytes:
@@ -264,8 +263,8 @@ class KeyOperations:
     def _alone(self, what: str, *, beside_shredding: bool = False) -> Iterator[None]:
         """One operation at a time. Raises KeysBusy, and KeyOperationRefused for what a provider refuses.
 
-        An erasure that has only old KEKs left to destroy keeps nothing else out: they wrap nothing, and what
-        is made now is wrapped under newer ones. A provider may refuse that for a long time.
+        An erasure that only has old KEKs left to destroy does not block other operations. Those KEKs wrap
+        nothing, new keys use newer ones, and a provider may refuse the destruction for a long time.
         """
         erasure = self._shredding.running
         if erasure is not None and not (beside_shredding or erasure.only_destroys):

@@ -1,7 +1,7 @@
 """The key store: a directory of its own with wrapped topic keys, sealed secrets and old public keys.
 
-A driver; blocks. It is not to be backed up with the data: data and a live KEK without it are unreadable, and
-that is what erasing a topic rests on. Nothing in it is readable by itself.
+Do not back it up with the data. Erasing a topic relies on the data being unreadable without the key store,
+even with a live KEK. Nothing in it is readable by itself. Calls block.
 
     topics/<topic id>.keys     "RVKT", JSON: the keys of one incarnation of a topic, wrapped together
     secrets/<name>             "RVKS", nonce 12 | AES-256-GCM under the metadata key | tag 16
@@ -9,7 +9,7 @@ that is what erasing a topic rests on. Nothing in it is readable by itself.
     state                      "RVKO", JSON: cluster id, and the operation that is under way
     lock                       held while a process uses the store
 
-Every write is durable before it counts. A file that is not as written is refused by name and never replaced.
+Every write is durable before it takes effect. A damaged file is reported by name and never replaced.
 """
 
 from __future__ import annotations
@@ -159,18 +159,18 @@ class KeyStore:
     # -- the operation that is under way ---------------------------------------------------------------------
 
     def operation(self) -> dict[str, Any] | None:
-        """What was under way when the last process ended. Raises KeyProviderError."""
+        """The operation that the last process left unfinished. Raises KeyProviderError."""
         found: dict[str, Any] | None = _read_state(self._files, self.path).get("operation")
         return found
 
     def set_operation(self, operation: Mapping[str, Any] | None) -> None:
-        """Remember durably what is under way (plain values); None: nothing. Raises KeyProviderError."""
+        """Durably store the running operation as plain values; None clears it. Raises KeyProviderError."""
         _write_state(self._files, self.path, self._cluster_id, operation)
 
 
 def open_key_store(files: Files, path: str, cluster_id: str, *, may_create: bool) -> KeyStore:
-    """The store of a cluster, made if there is none and `may_create`: a data directory that was encrypted
-    once must find the store it had, not an empty one. Raises KeyProviderError."""
+    """Open a cluster's store. A missing one is created only if `may_create`, because a data directory that
+    was ever encrypted needs its original store, not an empty one. Raises KeyProviderError."""
     with disk_failures(path):
         there = files.exists(f"{path}/{STATE_NAME}")
     if not there and not may_create:

@@ -1,6 +1,6 @@
-"""Keys in use on one broker: KEKs, topic keys, and what is sealed under each, for who asks and for metrics.
+"""Reports a broker's KEKs and topic keys, and the data sealed under each, on request and as metrics.
 
-Driver. It changes no key; how an inventory is added up is decided in `keys.inventory`.
+It changes no key. `keys.inventory` computes the totals.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ class KeyUses:
     async def inventory(self) -> KeyInventory:
         """Every KEK and topic key, and what is sealed under them. Raises KeyProviderError.
 
-        It looks at every segment, so that logs not used since the start are opened: only for who asks.
+        It inspects every segment, which opens logs not used since the start, so it runs only on request.
         """
         topics = list(self._metadata.image.topics.values())
         return await self._taken([(topic, *await self._topics.sealed(topic)) for topic in topics])
 
     async def glance(self) -> KeyInventory:
-        """The same without a look at segments: the bytes of a topic count as sealed under its newest key.
+        """Like `inventory`, but skips the segments and counts a topic's bytes under its newest key.
 
-        Good enough for KEKs, as one wraps all keys of a topic; it becomes metrics.
+        The metrics use this. It is accurate enough for KEKs, because one KEK wraps all keys of a topic.
         """
         topics = list(self._metadata.image.topics.values())
         stored = self._topic_keys.stored()
@@ -116,7 +116,7 @@ class KeyUses:
             _log.debug("keys cannot be counted: %s", error)
 
     async def keep_counting(self) -> None:
-        """For ever, now and then."""
+        """Update the metrics periodically until cancelled."""
         while True:
             await self.count()
             await asyncio.sleep(COUNT_SECONDS)

@@ -1,4 +1,4 @@
-"""The provider `file` of the section `storage.encryption`; what it does is in `rivven_keys.keyring_file`."""
+"""Builds the provider `file` from `storage.encryption`. `rivven_keys.keyring_file` implements it."""
 
 from __future__ import annotations
 

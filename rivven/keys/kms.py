@@ -1,4 +1,4 @@
-"""The provider `kms` of the section `storage.encryption`; what it does is in `rivven_keys.kms`."""
+"""Builds the provider `kms` from `storage.encryption`. `rivven_keys.kms` implements it."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class ObservedProvider:
-    """Both halves of the seam around another one. Thread-safe as that is."""
+    """A `KeyProvider` and `KeyLifecycle` that wraps another provider, and is thread-safe if that one is."""
 
     def __init__(self, provider: BuiltInProvider) -> None:
         self._provider = provider
@@ -86,7 +86,7 @@ class ObservedProvider:
             outcome = next((name for kind, name in _OUTCOME_OF if isinstance(error, kind)), "failed")
             raise
         except AttributeError:
-            # An installed provider may have the first half of the seam only.
+            # An installed provider may implement only `KeyProvider`.
             if not hasattr(self._provider, operation):
                 raise KeyRefused(f"the key provider {self.name} cannot {operation}") from None
             raise ProviderUnavailable(f"the key provider {self.name} failed: AttributeError") from None

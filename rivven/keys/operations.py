@@ -1,6 +1,6 @@
-"""What an operator does with keys, as the Admin API asks for it and the composition root answers it.
+"""The interface through which the Admin API performs operations on keys.
 
-Values and a protocol only. Every operation is refused with a RivvenError whose text may be shown.
+It has only values and protocols. A refused operation raises a RivvenError whose text is safe to show.
 """
 
 from __future__ import annotations
@@ -35,14 +35,13 @@ class KeysBusy(RivvenError):
 
 
 class PlaintextHistory(KeyOperationRefused):
-    """Records of the topic were stored unencrypted, and nobody accepted that shredding does not reach
-    them."""
+    """The topic once had unencrypted records, and the caller has not accepted that shredding misses them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rotated:
-    """A new KEK. It wraps what is wrapped from now on; `older_keys` topic keys wait for a rewrap. No
-    `previous_id`: it is the first one of its name."""
+    """A new KEK, which wraps all keys from now on. `older_keys` topic keys still need a rewrap. The first KEK
+    of a name has no `previous_id`."""
 
     name: str
     key_id: str
@@ -61,7 +60,7 @@ class Rewrapped:
 
 @dataclass(frozen=True, slots=True)
 class RewriteProgress:
-    """How far re-encryption of a topic is. Bytes as stored."""
+    """The progress of a topic's re-encryption, in stored bytes."""
 
     topic: str
     topic_id: UUID
@@ -73,8 +72,8 @@ class RewriteProgress:
 
 @dataclass(frozen=True, slots=True)
 class CertificateEntry:
-    """A stored erasure certificate. `completes` is the pending one that it completes, `completed_by` the one
-    that does that to it, `problem` why waiting does not help."""
+    """A stored erasure certificate. `completes` and `completed_by` link a pending certificate and its
+    completion. `problem` says why a pending one will not complete by itself."""
 
     id: str
     topic: str
@@ -105,7 +104,7 @@ class KeyService(Protocol):
 
     @property
     def problem(self) -> str:
-        """Why the erasure under way came no further; empty while it moves."""
+        """Why the running erasure is stalled; empty while it makes progress."""
         ...
 
     async def inventory(self) -> KeyInventory: ...
@@ -117,7 +116,7 @@ class KeyService(Protocol):
     async def reencrypt(self, topic: str) -> RewriteProgress: ...
 
     async def start_over(self, topic: str) -> str:
-        """New keys for a topic whose keys are lost; the id of the one that counts."""
+        """Give new keys to a topic whose keys are lost, and return the id of the current one."""
         ...
 
     def progress(self) -> Sequence[RewriteProgress]: ...

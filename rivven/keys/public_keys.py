@@ -1,6 +1,6 @@
-"""Public halves of signing keys: kept for ever, so that what an old key signed can still be verified.
+"""Keeps public signing keys permanently, so that old signatures can still be verified.
 
-A driver; blocks. Files `<name>-<key id>.pub`, whatever bytes the signer publishes (PEM).
+Each file `<name>-<key id>.pub` holds the bytes that the signer publishes (PEM). Calls block.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class PublicKeys:
 
 
 def safe_name(name: str) -> str:
-    """A name that is the name of a file and nothing else. Raises KeyRefused."""
+    """Check that the name is a plain file name. Raises KeyRefused."""
     if not _SAFE_NAME.fullmatch(name):
         raise KeyRefused("a name in the key store is at most 100 of a-z 0-9 . _ -")
     return name

@@ -1,7 +1,7 @@
-"""Rotates secrets of a running broker that nothing is signed with: keys of token hashes, key of decoys.
+"""Rotates a running broker's secrets that are not signing keys: the token hash keys and the decoy key.
 
-Driver; belongs to the event loop. A secret is durable before it counts. What tokens are hashed under is kept
-for as long as one of them needs it.
+It runs on the event loop. A secret is durable before it is used. An old hash key is kept for as long as a
+token needs it.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class SecretRotation:
             return False
 
     def _used(self) -> set[str]:
-        """The keys under which a secret is stored that still proves something."""
+        """The keys under which a still valid token secret is hashed."""
         now_ms = self._clock.now_ms()
         return {
             secret.key_id

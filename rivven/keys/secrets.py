@@ -1,7 +1,7 @@
 """Secrets the broker generates once: sealed in the key store, or private files while nothing is encrypted.
 
-A driver; blocks. When encryption is switched on a private file is taken over: the sealed copy is durable
-before the file goes, and both are there only after a crash in between. It must not know what a secret is for.
+When encryption is switched on, each private file is sealed. The sealed copy is durable before the file is
+removed, so both exist only after a crash. Calls block. This module must not know what a secret is for.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ Entropy = Callable[[int], bytes]
 
 
 class RotatedSecret(NamedTuple):
-    """A secret that was made anew. `key_id` tells keys of token hashes apart and is empty for others; `kept`
-    older ones still count."""
+    """A rotated secret. `key_id` identifies a token hash key and is empty for other secrets. `kept` is the
+    number of older keys that are still valid."""
 
     name: str
     key_id: str
@@ -48,7 +48,7 @@ class RotatedSecret(NamedTuple):
 
 
 class SecretService(Protocol):
-    """Makes secrets of a running broker anew; raises RivvenError."""
+    """Rotates the secrets of a running broker. Raises RivvenError."""
 
     async def rotate(self, name: str) -> RotatedSecret: ...
 
@@ -121,7 +121,7 @@ class Secrets:
         key_file.remove(self._files, f"{self._plain_path(name)}.tmp")
 
     def _drop_leftover(self, name: str, plain: bytes, secret: bytes) -> None:
-        """The power went between sealing and removing; anything else is somebody's decision to make."""
+        """Remove a private file that a crash left after sealing. Any other case is left to the operator."""
         if plain != secret:
             raise KeyFileRefused(
                 f"{self._plain_path(name)}: differs from the {name} key in the key store; remove it if it "

@@ -31,7 +31,7 @@ class Topics(Protocol):
     """The broker's side: topics and their files."""
 
     async def delete(self, topic_id: UUID) -> None:
-        """Delete the topic for ever and wait until its files, caches and waiting readers are gone.
+        """Delete the topic permanently and wait until its files, caches and waiting readers are gone.
 
         A topic that does not exist any more is no error.
         """
@@ -60,7 +60,7 @@ class Shredder:
         clock: Clock,
         on_stop: Callable[[Erasure, str], None] = lambda _erasure, _reason: None,
     ) -> None:
-        """`on_stop` hears why an attempt came no further, each time."""
+        """`on_stop` is called with the reason each time an attempt fails."""
         self._on_stop = on_stop
         self._records = records
         self._topics = topics
@@ -73,8 +73,8 @@ class Shredder:
         """Why the last attempt did not come further."""
 
     async def begin(self, erasure: Erasure) -> None:
-        """Make the fresh KEKs, and store the plan: from here on the erasure comes to its end, whatever
-        happens in between. Raises StorageFailed, and nothing has happened, when the provider makes none."""
+        """Create the new KEKs and store the plan. After that the erasure always runs to completion. If the
+        provider creates no KEK, this raises StorageFailed and nothing has changed."""
         await self._renew(erasure)
         await asyncio.to_thread(self._records.save_erasure, erasure)
         self.running = erasure
@@ -105,7 +105,7 @@ class Shredder:
         return certificate
 
     async def insist(self) -> bytes:
-        """Until it is finished: try again after each failure, less and less often."""
+        """Retry with growing delays until the erasure is finished."""
         delay = RETRY_SECONDS_MIN
         while True:
             try:
@@ -116,7 +116,7 @@ class Shredder:
             delay = min(delay * 2, RETRY_SECONDS_MAX)
 
     def stopped(self, error: Exception) -> None:
-        """Remember and say why an attempt came no further."""
+        """Record and report why an attempt failed."""
         self.problem = str(error)
         if self.running is not None:
             _log.error("shredding %s waits after %s: %s", self.running.topic, self.running.step, error)

@@ -1,7 +1,6 @@
-"""A topic as operations on keys see it: what it holds under which keys, new segments, and deleting it down to
-the last file.
+"""The topic side of key operations: lists segments by key, starts new ones and deletes a topic's files.
 
-Driver. It touches no key.
+It touches no key.
 """
 
 from __future__ import annotations
@@ -42,14 +41,13 @@ class TopicErasure:
         self._path = partitions_path
 
     async def delete(self, topic_id: UUID) -> None:
-        """See `shredding.Topics.delete`. Raises RivvenError."""
         if topic_id in self._metadata.image.topics_by_id:
             try:
                 await self._metadata.submit(DeleteTopic(topic_id))
             except RivvenError as error:
                 if error.code is not ErrorCode.UNKNOWN_TOPIC_ID:
                     raise
-        # Also the caches, the decrypted tail and whoever waits for records go with the partitions.
+        # Removing the partitions also removes their caches, decrypted tails and waiting readers.
         await self._replicas.sync_with(self._metadata.image)
         await self._files_gone(topic_id)
 
@@ -76,8 +74,8 @@ class TopicErasure:
         return found
 
     async def begin_segments(self, topic: Topic, known: Collection[bytes], now_ms: int) -> int:
-        """Begin a new segment where the newest one is sealed under a topic key that is not `known`, and so
-        cannot be added to; in how many partitions. Raises RivvenError."""
+        """Start a new segment where the newest cannot be appended to because its topic key is not `known`.
+        Returns the number of partitions affected. Raises RivvenError."""
         begun = 0
         for count, partition in enumerate(self._replicas.partitions_of(topic.name)):
             held = (
@@ -93,8 +91,8 @@ class TopicErasure:
         return begun
 
     async def delete_lost(self, topic: Topic, known: Collection[bytes]) -> int:
-        """Delete what stands before the end of the last segment that is sealed under a topic key that is not
-        `known`; in how many partitions. Raises RivvenError."""
+        """Delete everything up to the end of the last segment whose topic key is not `known`. Returns the
+        number of partitions affected. Raises RivvenError."""
         shortened = 0
         for partition in self._replicas.partitions_of(topic.name):
             held = partition.log.segments_view() if partition.online else []
@@ -107,7 +105,7 @@ class TopicErasure:
         return shortened
 
     def size(self, topic: Topic) -> Stored:
-        """Its stored bytes, as every log knows them without being opened; segments are not counted."""
+        """The topic's stored bytes, found without opening its logs. Segments are not counted."""
         partitions = self._replicas.partitions_of(topic.name)
         return Stored(0, sum(partition.log.size_bytes for partition in partitions))
 
@@ -126,7 +124,7 @@ def _opens(segment: SegmentInfo, known: Collection[bytes]) -> bool:
 
 
 def _erased(partition: Partition) -> ErasedPartition:
-    """A partition that cannot be looked at counts as one that had plaintext: nobody can tell."""
+    """A partition that cannot be inspected is assumed to have had plaintext."""
     log = partition.log
     try:
         segments = [

@@ -1,9 +1,8 @@
-"""Topic keys in use: what the log asks for keys, and what operators do with them. A driver.
+"""Provides topic keys to the log, and carries out the operators' actions on them.
 
-Belongs to the event loop; `create`, `sealer` and `export` may be called from any thread and never wait. The
-provider is asked once per topic to open its keys, which then stay in memory: an outage does not reach topics
-that are open. Nothing counts before it is durable in the key store; a key is dropped only when its successor
-is.
+It runs on the event loop, but any thread may call `create`, `sealer` and `export`, which never wait. The
+provider opens a topic's keys once and they stay in memory, so an outage does not affect open topics. A change
+takes effect only once it is durable, and a key is dropped only after its successor is durable.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class WrappedTopicKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RewrapReport:
-    """What `rewrap` did. Counted are topics, and the metadata key."""
+    """The result of `rewrap`. The counts include topics and the metadata key."""
 
     moved: int
     unchanged: int
@@ -125,7 +124,7 @@ class TopicKeys:
     # -- what the log asks -----------------------------------------------------------------------------------
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
-        """Have the keys of these topics at hand, as far as the provider gives them; see `SegmentKeys`."""
+        """Load the keys of these topics, as far as the provider allows. See `SegmentKeys`."""
         due = []
         for topic_id, key_name in topics.items():
             topic = self._held.held(topic_id)
@@ -136,7 +135,7 @@ class TopicKeys:
         await self._held.settle(due)
 
     async def open_all(self, topic_ids: Iterable[UUID]) -> None:
-        """Have the keys of topics that nobody hosts at hand, as far as the provider gives them."""
+        """Load the keys of topics that are not hosted, as far as the provider allows."""
         await self._held.settle(
             [topic for topic_id in topic_ids if not (topic := self._held.held(topic_id)).settled]
         )
@@ -165,7 +164,7 @@ class TopicKeys:
         return topic.stored.key_ids[-1] if topic is not None and topic.stored is not None else None
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic is known to have no plain segment, so that one found was put there."""
+        """Whether the topic is known to have no plain segment, so that any such segment is forged."""
         topic = self._held.topics.get(topic_id)
         return topic is not None and topic.only_sealed
 
@@ -180,7 +179,7 @@ class TopicKeys:
         return set(topic.stored.key_ids[:-1]) if topic is not None and topic.stored is not None else set()
 
     def failure(self, topic_id: UUID) -> str:
-        """Why a topic's keys could not be had, empty when they are here; for operators."""
+        """Why a topic's keys are unavailable, for operators; empty if they are loaded."""
         topic = self._held.topics.get(topic_id)
         return "" if topic is None else topic.refused or topic.failure
 
@@ -205,7 +204,7 @@ class TopicKeys:
     # -- what happens to topics ------------------------------------------------------------------------------
 
     async def renew(self, topic_id: UUID) -> bytes:
-        """Give a topic a new key, used for new segments from now on; its id. Raises StorageFailed."""
+        """Give a topic a new key for future segments and return its id. Raises StorageFailed."""
         topic = self._existing(topic_id)
         async with topic.lock:
             stored, ring = await self._in_use(topic)
@@ -215,8 +214,8 @@ class TopicKeys:
             return made.newest.key_id
 
     async def start_over(self, topic_id: UUID) -> bool:
-        """Give a topic whose keys are lost new ones, for what is written from now on; False when they are not
-        lost. Raises StorageFailed, also when it may have keys that cannot be had now."""
+        """Give new keys for future writes to a topic whose keys are lost; False if they are not lost. Raises
+        StorageFailed, also if the topic may have keys that are only unavailable."""
         topic = self._existing(topic_id)
         async with topic.lock:
             made = await self._held.start_over(topic)
@@ -247,14 +246,14 @@ class TopicKeys:
                 del self._held.topics[topic_id]
 
     async def freeze(self, topic_id: UUID) -> None:
-        """Wrap the keys of a topic no more, as it is being shredded; returns once nothing is under way."""
+        """Stop wrapping the keys of a topic that is being shredded, and wait for running work to finish."""
         topic = self._held.topics.get(topic_id)
         if topic is not None:
             async with topic.lock:
                 topic.frozen = True
 
     def thaw(self, topic_id: UUID) -> None:
-        """It is not shredded after all."""
+        """Undo `freeze` for a topic that will not be shredded."""
         topic = self._held.topics.get(topic_id)
         if topic is not None:
             topic.frozen = False
@@ -276,7 +275,7 @@ class TopicKeys:
                 topic.stored = changed
 
     def unmarked(self) -> set[UUID]:
-        """Topics that get sealed segments only, from now on, and are not known to have no other ones."""
+        """Topics that now get only sealed segments, but may still have plain ones."""
         return {
             topic.topic_id
             for topic in self._held.topics.values()
@@ -284,13 +283,13 @@ class TopicKeys:
         }
 
     def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
-        """Meanwhile no plain segment of the topic is begun: for who looks whether there are any."""
+        """Prevent new plain segments of the topic while the caller checks whether it has any."""
         return self._held.held(topic_id).plain_held_back()
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Remember durably that it has no plain segment, which was found out while they were held back.
+        """Durably record that the topic has no plain segment, as checked under `plain_held_back`.
 
-        False when it is not to be sealed any more. Raises StorageFailed.
+        Returns False if the topic is no longer meant to be sealed. Raises StorageFailed.
         """
         topic = self._existing(topic_id)
         async with topic.lock:
@@ -328,7 +327,7 @@ class TopicKeys:
                 yield WrappedTopicKey(stored.topic_id, key_id, stored.wrapped, created_ms, newest)
 
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
-        """The KEKs that wrap something now, the metadata key too; without what wraps one topic's keys."""
+        """The KEKs that wrap the metadata key or a topic's keys, optionally ignoring one topic."""
         stored = (topic for topic in self.stored().values() if topic.topic_id != besides)
         return {self._metadata_key.kek_id, *(topic.wrapped.key_id for topic in stored)}
 
@@ -339,11 +338,11 @@ class TopicKeys:
 
     @property
     def waiting_topics(self) -> int:
-        """Topics whose keys could not be had yet."""
+        """Topics whose keys are still unavailable."""
         return len(self._held.waiting)
 
     def waiting(self) -> dict[UUID, str]:
-        """Those topics, and why."""
+        """The topics whose keys are unavailable, with the reasons."""
         return {topic.topic_id: topic.refused or topic.failure for topic in self._held.waiting}
 
     @property
@@ -354,11 +353,11 @@ class TopicKeys:
     async def rewrap(
         self, on_progress: Callable[[int, int], None] = lambda _done, _all: None
     ) -> RewrapReport:
-        """Wrap every topic key and the metadata key under the newest KEK of its name. What is there already
-        is left alone, so that an interrupted rewrap goes on where it was. `on_progress` gets how many are
-        done and how many there are. Raises KeyProviderError when the provider does not even begin."""
+        """Wrap every topic key and the metadata key under the newest KEK of its name. Keys already under it
+        are skipped, so that an interrupted rewrap resumes. `on_progress` gets how many are done and how many
+        there are. Raises KeyProviderError when the provider fails at the start."""
         before = self.kek_ids()
-        # All of them: a topic whose first key is just being wrapped holds its lock until that is stored.
+        # Include all topics. One whose first key is being wrapped holds its lock until the key is stored.
         topics = list(self._held.topics.values())
         newest = await self._newest_keks({topic.stored.key_name for topic in topics if topic.stored})
         moved = int(await self._held.run(partial(self._metadata_key.rewrap, self._provider)))
@@ -388,7 +387,7 @@ class TopicKeys:
         return RewrapReport(moved, unchanged, tuple(failed[:FAILURES_LISTED_MAX]), retirable)
 
     async def _newest_keks(self, names: set[str]) -> dict[str, str]:
-        """The newest KEK of each name; a name without one is left out, its topics will say so."""
+        """The newest KEK of each name. A name without one is omitted, and its topics report the error."""
         found = {}
         for name in sorted(names):
             try:

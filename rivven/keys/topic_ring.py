@@ -44,7 +44,7 @@ class TopicKey:
         self._aead = DataKey(bytes(secret), _WRAPPING)
 
     def wrap(self, data_key: bytearray, nonce: bytes, binding: bytes) -> bytes:
-        """The data key as it stands in a segment's header."""
+        """Wrap a data key for a segment's header."""
         wrapped = bytearray(WRAPPED_KEY_BYTES)
         wrapped[:NONCE_BYTES] = nonce
         self._aead.seal(nonce, data_key, binding, memoryview(wrapped)[NONCE_BYTES:])
@@ -60,7 +60,7 @@ class TopicKey:
         return TopicKey(self.key_id, bytearray(self._secret))
 
     def encoded(self) -> bytes:
-        """Its part of a ring."""
+        """This key's bytes in an encoded ring."""
         return self.key_id + bytes(self._secret)
 
     def wipe(self) -> None:

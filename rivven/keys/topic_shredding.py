@@ -1,7 +1,7 @@
-"""Shredding of topics in a running broker: what is refused, what is begun, and how it comes to its end.
+"""Checks, starts and finishes the shredding of topics in a running broker.
 
-Driver over `keys.shredding`. What was begun is finished after a restart, and after any number of
-failures of the provider: the reason is logged, on the audit trail and shown until it goes on.
+It runs the steps of `keys.shredding`. A started erasure is finished even after a restart or any number of
+provider failures. The reason for a stall is logged, audited and shown until the erasure continues.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class TopicShredding:
         alone: Callable[[str], AbstractContextManager[None]],
         on_issued: Callable[[], Awaitable[None]],
     ) -> None:
-        """`alone` keeps other operations out, or raises KeysBusy; `on_issued` hears of a certificate."""
+        """`alone` excludes other operations or raises KeysBusy. `on_issued` runs after each certificate."""
         self._keks = keks
         self._topic_keys = topic_keys
         self._files = files
@@ -90,7 +90,7 @@ class TopicShredding:
         )
 
     async def start(self) -> None:
-        """Go on with the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
+        """Resume the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
         try:
             erasure = await asyncio.to_thread(self._files.load_erasure)
         except MalformedErasure as error:
@@ -108,11 +108,11 @@ class TopicShredding:
 
     @property
     def problem(self) -> str:
-        """Why it came no further."""
+        """Why the running erasure is stalled."""
         return self._shredder.problem
 
     def busy(self) -> KeysBusy:
-        """What another operation hears that cannot go on beside the erasure under way."""
+        """The error for an operation that cannot run during the current erasure."""
         assert self.running is not None
         text = f"the topic {self.running.topic} is being shredded"
         if self.problem:
@@ -120,7 +120,7 @@ class TopicShredding:
         return KeysBusy(text)
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic for ever; its certificate. Raises RivvenError; what was begun goes on."""
+        """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
         if self.running is not None:
             raise self.busy()
         found = self._metadata.image.topics.get(topic)
@@ -148,7 +148,7 @@ class TopicShredding:
         raise StorageFailed(f"{topic} is being shredded, and that goes on in the background: {outcome}")
 
     async def _once(self) -> bytes | str:
-        """One attempt: the certificate, or what stopped it; then others follow in the background."""
+        """Try once and return the certificate or the failure. Retries run in the background."""
         try:
             return await self._shredder.finish()
         except (RivvenError, OSError) as error:
@@ -165,7 +165,7 @@ class TopicShredding:
     # -- the plan --------------------------------------------------------------------------------------------
 
     async def _plan(self, topic: Topic, principal: str, accept_plaintext: bool) -> Erasure:
-        """What is to be erased; nothing has happened yet. Raises RivvenError."""
+        """Plan the erasure without starting it. Raises RivvenError."""
         stored = self._topic_keys.stored().get(topic.topic_id)
         if stored is None:
             raise KeyOperationRefused(
@@ -212,7 +212,7 @@ class TopicShredding:
         )
 
     def _check_all_there(self) -> None:
-        """Raises KeyOperationRefused when destroying KEKs could take keys along that were not rewrapped."""
+        """Raises KeyOperationRefused if destroying the KEKs could lose keys that were not rewrapped."""
         missing = self._keks.unavailable()
         if missing:
             names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
@@ -255,7 +255,7 @@ class TopicShredding:
 
 
 def _segments(partitions: Sequence[ErasedPartition]) -> str:
-    """The first segments that are known to have been in plain, for a message."""
+    """The first segments that are known to have been unencrypted, for a message."""
     found: list[str] = []
     for part in partitions:
         spans = [(segment.base_offset, segment.end_offset) for segment in part.formerly_plain]

@@ -1,4 +1,4 @@
-"""The provider `vault` of the section `storage.encryption`; what it does is in `rivven_keys.vault`."""
+"""Builds the provider `vault` from `storage.encryption`. `rivven_keys.vault` implements it."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Every role of this broker and who has it: built-in roles, those of the roles file, those of the metadata,
-the roles the users file gives, and those that groups of identity providers have.
+"""Combines all roles and their members: built-in ones, and those from the roles file, the metadata, the users
+file and the groups of identity providers.
 
-It answers from memory and belongs to the event loop. A role of the file replaces a built-in one of its name;
-a name in both the file and the metadata is refused when it is written, and should it be in both all the same,
-the file counts: it is the operator's. It must not read files or submit changes.
+It answers from memory on the event loop, and neither reads files nor submits changes. A role in the file
+replaces a built-in role of the same name. Writing a name to both the file and the metadata is refused. If it
+is in both anyway, the file wins, because the operator controls it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ REMEMBERED_MAX = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """One role. `where` says where it is written: ``file:line``, empty elsewhere."""
+    """One role. `where` is its ``file:line``, or empty if it does not come from a file."""
 
     name: str
     permits: tuple[Permit, ...]
@@ -148,7 +148,7 @@ class RoleDirectory:
     @property
     def version(self) -> int:
         """Rises whenever a role, a binding or a user has changed."""
-        # Asked twice for each decision, so what `_refresh` would find unchanged is compared here.
+        # This runs twice per decision, so check for changes here before calling `_refresh`.
         store, users = self._store(), self._users
         if (
             store is None
@@ -163,7 +163,7 @@ class RoleDirectory:
     def roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
         """The names of the roles a user has, itself and through its groups, sorted.
 
-        A role nobody defined is among them: rules and policies may name it.
+        Undefined roles are included, because rules and policies may name them.
         """
         self._refresh()
         known, key = self._compiled.of_user, (user, groups)
@@ -185,7 +185,7 @@ class RoleDirectory:
         return self._compiled.roles.get(name)
 
     def stored_names(self) -> frozenset[str] | None:
-        """The names of the metadata's roles; None where nobody knows them."""
+        """The names of the metadata's roles; None if they are unknown."""
         store = self._store()
         return frozenset() if store is None else frozenset(store.roles)
 
@@ -227,7 +227,7 @@ class RoleDirectory:
         self._generation += 1
 
     def replace_issuer_bindings(self, bindings: tuple[RoleBinding, ...]) -> None:
-        """Take these as what the configuration of identity providers binds."""
+        """Replace the bindings that come from the configuration of identity providers."""
         self._of_issuers = bindings
         self._generation += 1
 
@@ -237,7 +237,7 @@ class RoleDirectory:
         store, users = self._store(), self._users
         stored = -1 if store is None else store.version
         of_users = -1 if users is None else users.version
-        # An image that was rebuilt counts its versions anew: the object is compared as well.
+        # A rebuilt image restarts its version numbers, so the object is compared too.
         rules_stand = (
             store is self._seen and stored == self._seen_stored and self._generation == self._seen_generation
         )

@@ -1,4 +1,4 @@
-"""The roles file: what ``authorization.rbac.file`` holds, as `FileRoles`.
+"""Parses the file ``authorization.rbac.file`` into `FileRoles`.
 
     roles:
       shipping:
@@ -71,7 +71,7 @@ class _Reader:
         return RolesFileProblem(f"{self.place(path)}: {reason}")
 
     def mapping(self, value: Any, path: Path, keys: Collection[str] | None = None) -> Mapping[str, Any]:
-        """`value` as a mapping with no keys but `keys`; nothing counts as an empty one."""
+        """`value` as a mapping that has only keys from `keys`. None counts as an empty mapping."""
         if value is None:
             return {}
         if not isinstance(value, dict):
@@ -91,8 +91,8 @@ class _Reader:
 
 
 def parse_roles(text: bytes, name: str, known: Collection[str] | None = ()) -> FileRoles:
-    """The roles and bindings a file holds; `name` stands in messages and reasons. Roles defined
-    elsewhere are `known`, or nobody knows them (None). Raises RolesFileProblem."""
+    """Parse a file's roles and bindings. `name` is used in messages and reasons. `known` lists the roles
+    defined elsewhere, or is None if they are unknown. Raises RolesFileProblem."""
     reader = _Reader(text, name)
     top = reader.mapping(reader.document, (), ("roles", "bindings"))
     entries = reader.mapping(top.get("roles"), ("roles",))

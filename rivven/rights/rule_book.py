@@ -1,9 +1,8 @@
-"""Allow and deny rules arranged for look-up, with the answers already given; what ACLs and roles have in
-common.
+"""Indexes allow and deny rules and caches their answers. Both ACLs and roles use it.
 
 In this order: any matching DENY refuses; any matching ALLOW grants (read, write, delete and alter also grant
-describe; alterConfigs also describeConfigs); the rest has no opinion. It must not know who a subject is: it
-is asked for principals from an address.
+describe; alterConfigs also describeConfigs); the rest has no opinion. It works with principals and an
+address, not with subjects.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ Words = Callable[[AclBinding], tuple[str, str]]
 
 
 class View:
-    """The rules as they concern some principals from one address, until the rules change."""
+    """The rules that apply to some principals from one address. It is valid until the rules change."""
 
     __slots__ = ("_answers", "_book", "host", "principals")
 
@@ -40,7 +39,7 @@ class View:
     def decide(self, action: Action) -> Decision:
         """The decision about one action."""
         operation, resource_type, name = action
-        # One number for both: members of an Enum are hashed by Python code, which would take half the time.
+        # Pack both into one number. Hashing Enum members runs Python code and would take half the time.
         key = (name, resource_type << 8 | operation)
         decision = self._answers.get(key)
         if decision is None:
@@ -76,7 +75,7 @@ class RuleBook:
         self.views: dict[object, View] = {}
 
     def refresh(self) -> None:
-        """Take the rules as they are now; forgets every answer when they have changed."""
+        """Load the current rules, and clear the cached answers if they have changed."""
         version, bindings = self._source()
         if version != self._version or bindings is not self._bindings:
             self.index = AclIndex(bindings)

@@ -1,8 +1,8 @@
-"""A candidate set of rules evaluated beside the one in force, to see what it would change before it does.
+"""Evaluates candidate rules beside the live ones, to show what they would change.
 
-A driver: an observer of the live chain that only appends to a bounded queue, and a task that asks the
-candidate later, a little at a time. It must not change, fail or delay an answer: what does not fit the queue
-is dropped and counted, and the task takes at most a tenth of the loop's time.
+An observer of the live chain only appends to a bounded queue, and a task asks the candidate later, a little
+at a time. It must not change, fail or delay an answer: what does not fit the queue is dropped and counted,
+and the task takes at most a tenth of the loop's time.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ SAME, WOULD_DENY, WOULD_ALLOW, OUTDATED = "same", "would_deny", "would_allow", "
 
 
 class Difference(Struct, frozen=True):
-    """One decision the candidate would take otherwise; `outcome` is would_deny or would_allow."""
+    """One decision the candidate would make differently; `outcome` is would_deny or would_allow."""
 
     subject: Subject
     action: Action
@@ -48,7 +48,7 @@ class Difference(Struct, frozen=True):
 
     @property
     def key(self) -> tuple[object, ...]:
-        """What makes it the same difference as another."""
+        """The key by which equal differences are grouped."""
         subject = self.subject
         return (subject.key[0], self.action, self.outcome, self.live.rule, self.candidate.reason)
 
@@ -92,7 +92,7 @@ class Shadow:
             self.compare_some()
 
     def compare_some(self) -> None:
-        """Compare what waits, for SLICE_S at most."""
+        """Compare queued decisions for at most SLICE_S."""
         queue, clock = self._queue, self._clock
         if not queue:
             return

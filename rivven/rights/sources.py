@@ -34,19 +34,16 @@ AuthorizerFactory = Callable[[AuthorizerSettings, AclSource], Authorizer]
 
 
 def acl(settings: AuthorizerSettings, rules: AclSource) -> Authorizer:
-    """Kafka's ACLs."""
     return AclAuthorizer(
         rules, settings.roles, allow_everyone_if_no_acl_found=settings.allow_everyone_if_no_acl_found
     )
 
 
 def rbac(settings: AuthorizerSettings, _rules: AclSource) -> Authorizer:
-    """Roles."""
     return RbacAuthorizer(settings.roles)
 
 
 def cedar(settings: AuthorizerSettings, _rules: AclSource) -> Authorizer:
-    """Cedar policies."""
     if settings.policies is None or settings.now_ms is None:
         raise UnknownExtension("the authorizer cedar needs policies and a clock")
     return CedarAuthorizer(settings.policies, settings.roles, settings.now_ms)

@@ -1,7 +1,7 @@
-"""A candidate set of rules asked about decisions as far as they are known: recorded ones, or those of a test.
+"""Evaluates candidate rules on recorded or test requests, whose details may be incomplete.
 
-Pure apart from what the engines remember. Where an answer depends on something that is not known, it says
-what, instead of guessing. It must not read files or logs.
+If an answer depends on unknown details, it names them instead of guessing. It must not read files or logs,
+and its only state is in the engines' caches.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _NO_WORD = Decision.no_opinion("policies have no word for it")
 class Question:
     """One decision, as far as it is known.
 
-    `groups` None: unknown. `roles` are had beside those of the candidate. `scope` is the token's, None
+    `groups` is None if unknown. `roles` are added to those of the candidate. `scope` is the token's, None
     without one. `context` holds plain values of the attributes in `vocabulary.CONTEXT` that are known. A
     resource of the name ``*`` stands for some resource of its type (see `chain.any_of`).
     """
@@ -46,7 +46,7 @@ class Question:
 
     @property
     def subject(self) -> Subject:
-        """Who asks, as engines know it."""
+        """The subject to pass to the engines."""
         return Subject(self.principal, str(self.context.get("address", "")), groups=self.groups or ())
 
     @property
@@ -56,7 +56,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """`decision` is None where it depends on what is not known: the names in `missing`."""
+    """`decision` is None if it depends on unknown attributes, which `missing` lists."""
 
     decision: Decision | None
     missing: tuple[str, ...] = ()
@@ -86,7 +86,7 @@ class Candidate:
     """Policies, roles, access rules, or several of them; roles decide only if `decides_by_roles`, else
     policies and rules look them up.
 
-    `roles` None: who has which role is not known.
+    `roles` is None if the role memberships are unknown.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class Candidate:
 
     def _ask_acls(self, engine: AclAuthorizer, question: Question) -> Answer:
         decision = _put(engine, question)
-        # What is not known can only add rules that apply, and no rule undoes a denial.
+        # Unknown details can only make more rules apply, and no rule undoes a denial.
         if decision.verdict is Verdict.DENY:
             return Answer(decision)
         looked_at = self._looked_at.get(question.action.resource_type, ())
@@ -169,7 +169,8 @@ class Candidate:
             else:
                 outcome = rules.exact.evaluate(asker, asked, resource_type, name)
             if outcome.forbids:
-                # An implying operation that is forbidden gives nothing; the one asked for decides.
+                # A forbid on an implying operation only grants nothing. One on the requested operation
+                # denies.
                 if asked is operation:
                     break
                 continue
@@ -202,7 +203,7 @@ class Candidate:
         return unsure, tuple(names)
 
     def _silently(self, policy: Policy, question: Question, unknown: set[str]) -> set[str]:
-        """What a policy needs to know and would not fail without."""
+        """The unknown inputs that a policy depends on, but whose absence causes no error."""
         mentions = policy.mentions
         kinds = {kind for kind, _name in mentions.entities}
         found = {f"context.{name}" for name in mentions.probed & unknown}
@@ -236,7 +237,7 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 
 
 def _reaching(rules: Rules, question: Question, asked: Operation) -> Iterator[Policy]:
-    """The policies whose scope lets them speak about a question."""
+    """The policies whose scope can match a question."""
     action, kind = ACTIONS[asked], RESOURCES[question.action.resource_type]
     plain = set(ACTIONS.values())
     for policy in rules.book.policies.values():

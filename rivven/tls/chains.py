@@ -16,8 +16,7 @@ from rivven.tls.x509_signatures import issued_by
 
 
 def chain_end_ms(chain: Sequence[bytes]) -> int:
-    """When the first certificate of a chain (DER) ends, wall-clock milliseconds. Raises
-    MalformedCertificate."""
+    """The earliest expiry in a chain (DER), in wall-clock milliseconds. Raises MalformedCertificate."""
     return min(int(validity(der)[1].timestamp() * 1000) for der in chain)
 
 

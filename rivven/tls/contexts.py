@@ -1,12 +1,11 @@
 """The one place that makes TLS contexts for listeners; `rivven_keys.tls` has that of our own clients.
 
-A context is made from material that was read and found sound (`tls.files`) and is never changed afterwards:
-other material means another context. It must not decide when files are read again, nor who may come in: that
-is `tls.live` and `tls.trust`.
+A context is built from checked material (`tls.files`) and never changes; new material gets a new context.
+`tls.live` reloads the files, and `tls.trust` decides which clients are trusted.
 
-Choices: TLS 1.2 at least, 1.3 preferred; forward-secret AEAD suites only; no compression, no renegotiation;
-no session tickets - Kafka connections live long, so resumption saves little, a ticket key kept in memory
-would open recorded traffic, and a ticket would outlive the certificate it was given for.
+TLS 1.2 is the minimum and 1.3 is preferred. Only forward-secret AEAD suites are offered. Compression,
+renegotiation and session tickets are off. Tickets save little on long-lived Kafka connections, their key in
+memory could decrypt recorded traffic, and they would outlive the certificate they were issued for.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ def context_of(tls: TlsConfig, files: TlsFiles) -> ssl.SSLContext:
 
 
 def check_pair(pair: KeyPair) -> None:
-    """Whether OpenSSL takes the pair: both readable, one the other's key, strong enough.
+    """Check with OpenSSL that the certificate and key are readable, match and are strong enough.
 
     Raises TlsConfigError.
     """
@@ -47,8 +46,8 @@ def check_pair(pair: KeyPair) -> None:
 
 
 def peer_chain(connection: ssl.SSLSocket | ssl.SSLObject) -> tuple[bytes, ...]:
-    """The certificates a peer sent (DER), its own first, as the handshake - or, of a resumed session, the one
-    before - has verified it; empty when it showed none."""
+    """The peer's certificates (DER), its own first, as verified by the handshake. For a resumed session that
+    is the earlier handshake. Empty if the peer sent none."""
     own = connection.getpeercert(binary_form=True)
     if own is None:
         return ()
@@ -74,8 +73,8 @@ def _server_context(tls: TlsConfig, files: TlsFiles, pairs: tuple[KeyPair, ...])
     context.num_tickets = 0
     context.verify_mode = _CLIENT_AUTH[tls.client_auth]
     if files.authorities:
-        # Verified against these alone: chain, dates, and the purpose of a client (RFC 5280 4.2.1.12). An
-        # intermediate authority may be named without its root.
+        # The chain, dates and client purpose are verified against these authorities only (RFC 5280 4.2.1.12).
+        # An intermediate authority may be named without its root.
         context.load_verify_locations(cadata=b"".join(files.authorities))
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     for pair in pairs:
@@ -93,7 +92,7 @@ def _load(context: ssl.SSLContext, pair: KeyPair) -> None:
 
 
 def _is_of(certificate: bytes, pair: KeyPair) -> bool:
-    """Whether this certificate (DER) is the one of the pair's key."""
+    """Whether this certificate (DER) matches the pair's key."""
     try:
         _load(
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
@@ -106,8 +105,8 @@ def _is_of(certificate: bytes, pair: KeyPair) -> bool:
 
 @contextmanager
 def _as_file(content: bytes) -> Iterator[str]:
-    """A path from which OpenSSL, which loads keys from files only, reads exactly what was checked: the files
-    themselves may be others by now. In memory where the system has such files (Linux)."""
+    """A path to a copy of the checked bytes, in memory where possible (Linux). OpenSSL loads keys only from
+    files, and the original files may have changed since the check."""
     if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
         descriptor = os.memfd_create("tls")
         with open(descriptor, "wb") as file:

@@ -1,9 +1,9 @@
-"""Certificate revocation lists (RFC 5280 5) as the broker uses them: complete lists of one authority. Pure.
+"""Parses and checks certificate revocation lists (RFC 5280 5), each a complete list of one authority.
 
-Delta lists, indirect lists and lists of some reasons are refused: taken for complete ones they would let
-revoked certificates in. A complete one may name the point where it is distributed, and be about the
-certificates of users alone (as step-ca's are), with or without another about those of authorities. It must
-not read files, nor decide what an expired list means.
+Delta, indirect and reason-limited lists are refused, because treating them as complete would admit revoked
+certificates. A complete list may name its distribution point. It may cover only user certificates (as
+step-ca's do), with or without a second list for authorities. This module must not read files or decide what
+an expired list means.
 """
 
 from __future__ import annotations
@@ -91,9 +91,8 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
 
 
 def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
-    """Refuse a list that is an authority's by its name but not by its signature, or whose authority may sign
-    none: without it the authority would be one without a list, and nothing would be checked. Raises
-    UnusableCrl."""
+    """Raises UnusableCrl if a list names an authority that did not sign it or may not sign lists. Ignoring
+    the list would leave that authority's certificates unchecked."""
     for crl in crls:
         named = [authority for authority in authorities if crl.may_be_of(authority)]
         signers = [name for name in named if crl.is_of(name)]
@@ -104,7 +103,7 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
 
 
 def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
-    """Refuse a list older than the one it would replace: whoever was revoked since would come in again.
+    """Refuse a list older than the current one, because it would readmit certificates revoked since.
 
     Raises UnusableCrl.
     """
@@ -116,8 +115,8 @@ def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
 
 
 def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
-    """Refuse lists among which that of an authority is missing which had one and is still trusted: without it
-    nothing of the authority's would be checked, and whoever it revoked would come in again.
+    """Refuse an update that drops the list of an authority that is still trusted. Its certificates would go
+    unchecked, and the revoked ones would be accepted again.
 
     Raises UnusableCrl.
     """
@@ -179,7 +178,7 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
 def _distribution_point(
     crl: x509.CertificateRevocationList, issuer: str
 ) -> x509.IssuingDistributionPoint | None:
-    """What a list says it is about; refuses one that is not complete, or not its own authority's."""
+    """The declared scope of a list. Refuses a list that is partial or indirect."""
     point = None
     for extension in crl.extensions:
         value = extension.value

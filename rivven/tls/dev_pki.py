@@ -3,7 +3,7 @@
     <data_dir>/dev/  ca.crt  ca.key  server.crt  server.key       all readable by the owner only
 
 The CA may sign for localhost and loopback addresses only (critical name constraints), so a copied `ca.key`
-cannot impersonate anything else. The server certificate is made again when it nears its end or is missing;
+cannot impersonate anything else. The server certificate is renewed when it nears expiry or is missing;
 clients keep trusting the same CA. It must not be used outside development.
 """
 
@@ -38,10 +38,10 @@ class DevPki(Struct, frozen=True):
 
 
 def ensure_dev_pki(directory: Path, now_ms: int) -> DevPki:
-    """Make what is missing or about to end in `directory` (which must exist, owner-only).
+    """Make what is missing or about to expire in `directory` (which must exist, owner-only).
 
-    Raises OSError or PrivateFileError. A certificate goes before its key is replaced and comes last, so a
-    crash in between leaves something missing, never a pair that does not match.
+    Raises OSError or PrivateFileError. A certificate is removed before its key is replaced and is written
+    last, so a crash in between leaves something missing, never a pair that does not match.
     """
     now = datetime.fromtimestamp(now_ms / 1000, UTC)
     ca_path, ca_key_path = directory / "ca.crt", directory / "ca.key"

@@ -1,7 +1,7 @@
-"""When certificates and revocation lists end: told by metrics all the time, and by the log in time.
+"""Publishes the expiry of certificates and revocation lists as metrics, and logs advance warnings.
 
-Also those of the authorities by which the broker verifies servers that it connects to itself. Driver; it
-puts nothing in force and refuses nothing.
+This includes the authorities that verify the broker's outgoing connections. It only reports; it changes and
+refuses nothing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _log = logging.getLogger("rivven.tls")
 
 class ExpiryWatch:
     """Belongs to the event loop. `chains` gives what is in force by configuration key; `lists_expired` is
-    called, with a line for the operator, when revocation lists have run out."""
+    called, with a line for the operator, when revocation lists have expired."""
 
     def __init__(
         self,
@@ -57,23 +57,23 @@ class ExpiryWatch:
         self._changed = asyncio.Event()
 
     def add(self, section: TlsSection) -> None:
-        """Look at a section's chains and lists from now on."""
+        """Start monitoring a section's chains and lists."""
         self._sections.append(section)
         if section.settings.crl_path is not None:
             self._metrics.watch_crl(f"{section.where}.crl_path", lambda: self._crl_days(section))
         self._look_at(self._chains())
 
     def look(self) -> None:
-        """Something else is in force."""
+        """Check again, because the material in force has changed."""
         self._look_at(self._chains())
         self._changed.set()
 
     async def check_chains(self) -> None:
-        """What a start takes because it has nothing else, clients may refuse: say so."""
+        """Warn about chains that clients may refuse. A start accepts them because it has no others."""
         await asyncio.to_thread(_check_chains, self._sections, self._clock.now_ms())
 
     async def look_around(self) -> None:
-        """One look at everything that can end."""
+        """Check every expiry date once."""
         self._changed.clear()
         self._look_at(self._chains())
         outgoing = await asyncio.to_thread(_outgoing_chains, self._config)
@@ -84,7 +84,7 @@ class ExpiryWatch:
         self._look_at_lists()
 
     async def run(self) -> None:
-        """Look again and again, until cancelled."""
+        """Check periodically until cancelled."""
         await self.check_chains()
         while True:
             await self.look_around()
@@ -155,7 +155,7 @@ class ExpiryWatch:
 
 def outgoing_authorities(config: Config) -> dict[str, Path]:
     """The files of authorities for servers the broker connects to, by configuration key; they are read at
-    every connection. Those of issuers in a file are as the file is now: it blocks."""
+    every connection. This call blocks, because it reads the issuers file."""
     oidc, encryption = config.auth.oidc, config.storage.encryption
     found: dict[str, Path | None] = {
         "storage.encryption.kms.ca_path": encryption.kms.ca_path,

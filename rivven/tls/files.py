@@ -1,4 +1,4 @@
-"""What the files of a TLS section hold, read once and found well formed. A driver of files.
+"""Reads the files of a TLS section once and checks that they are well formed.
 
 Every error is one line that starts with the configuration key and names the file. What was read is kept, so
 that what OpenSSL loads later is what was checked here, and so that one broken file does not hold up the
@@ -101,7 +101,7 @@ def read_pair(settings: CertificatePair, where: str) -> KeyPair:
 
 
 def check_kinds(pairs: tuple[KeyPair, ...]) -> None:
-    """A context holds one certificate for each kind of key: of two, the first would silently never be used.
+    """Refuse two certificates with the same kind of key, because a context would silently drop the first.
 
     Raises TlsConfigError.
     """
@@ -121,7 +121,7 @@ def read_authorities(path: Path, key: str) -> tuple[bytes, ...]:
 
 
 def read_crls(path: Path, key: str) -> bytes:
-    """A file of revocation lists, unread. Raises TlsConfigError."""
+    """The unparsed content of a file of revocation lists. Raises TlsConfigError."""
     content = _read(path, key, CRL_BYTES_MAX)
     if b"-----BEGIN X509 CRL-----" not in content:
         raise TlsConfigError(f"{key}: {path}: holds no PEM revocation list")

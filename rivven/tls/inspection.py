@@ -43,8 +43,8 @@ class CertificateFileError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class CertificateDates:
-    """When one certificate of a file counts. `place` is its position in the file: 0 is the certificate
-    itself, what follows are its intermediates (or the other authorities of a bundle). Times are UTC."""
+    """The validity period of a certificate. `place` is its position in the file: 0 is the certificate itself,
+    what follows are its intermediates (or the other authorities of a bundle). Times are UTC."""
 
     path: Path
     place: int
@@ -52,7 +52,7 @@ class CertificateDates:
     not_after: datetime
 
     def days_left(self, now: datetime) -> float:
-        """Days from `now` until it ends; negative once it has."""
+        """Days from `now` until it expires; negative once it has."""
         return (self.not_after - now).total_seconds() / _DAY_S
 
 
@@ -116,7 +116,7 @@ def certificate_facts(path: Path) -> list[CertificateFacts]:
         if len(found) > BUNDLE_MAX:
             raise CertificateFileError(f"{path}: holds more than {BUNDLE_MAX} certificates")
         with warnings.catch_warnings():
-            # The library writes to standard error about serial numbers that `problems` tells of.
+            # The library writes to standard error about serial numbers that `problems` already reports.
             warnings.simplefilter("ignore", CryptographyDeprecationWarning)
             return [_facts(path, place, der) for place, der in enumerate(found)]
     except MalformedCertificate as error:
@@ -133,7 +133,7 @@ def revocation_list_facts(path: Path) -> list[RevocationListFacts]:
 
 
 def revocation_lists_in(path: Path) -> list[x509.CertificateRevocationList]:
-    """The same, as the crypto library's objects, to check their signatures. Raises CertificateFileError."""
+    """A file's revocation lists as library objects, for signature checks. Raises CertificateFileError."""
     text, found, position = read_pem(path, CRL_BYTES_MAX), list[x509.CertificateRevocationList](), 0
     while (position := text.find(_CRL_BEGIN, position)) >= 0:
         end = text.find(_CRL_END, position)
@@ -222,8 +222,8 @@ class _Extensions:
         self.authority_key_id = "" if authority is None else (authority.key_identifier or b"").hex()
 
     def problems(self) -> list[str]:
-        """Why a verifier that takes RFC 5280 at its word (OpenSSL's VERIFY_X509_STRICT, the default of
-        Python 3.13) refuses the certificate whatever signed it."""
+        """Why a strict RFC 5280 verifier (OpenSSL's VERIFY_X509_STRICT, the default of Python 3.13) refuses
+        the certificate, regardless of its issuer."""
         certificate, basic = self._certificate, self.basic
         authority = basic is not None and basic.ca
         if certificate.version is not x509.Version.v3:

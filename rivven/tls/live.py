@@ -1,9 +1,8 @@
-"""One TLS section while the broker runs: what is in force, and what takes its place when files change.
+"""Holds the current material of one TLS section, and replaces it when its files change.
 
-Each part - every pair, the authorities, the revocation lists - keeps its last good content for itself, so a
-broken certificate does not keep a revocation from counting. What comes into force is a new context; one that
-is in use is never touched, since a failed load would break it. A driver of files; it must not watch them,
-nor know who listens.
+Each pair, the authorities and the revocation lists keep their last valid content separately, so a broken
+certificate does not delay a revocation. A change builds a new context, because a failed load would break the
+one in use. This module reads the files, but does not watch them or know the listeners.
 """
 
 from __future__ import annotations
@@ -36,8 +35,7 @@ Part = TypeVar("Part")
 
 @dataclass(frozen=True, slots=True)
 class InForce:
-    """What new connections are handshaken with and judged by. `trust` is None where no client shows a
-    certificate."""
+    """The material for new connections. `trust` is None if clients present no certificates."""
 
     files: TlsFiles
     context: ssl.SSLContext = field(repr=False)
@@ -46,8 +44,8 @@ class InForce:
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """What a look at the files came to: `now` takes the place of what was, `changed` are configuration keys,
-    `problems` one line each for what stays as it was."""
+    """The result of rereading the files. `now` is the new material, `changed` lists configuration keys, and
+    `problems` has one line for each part that keeps its old content."""
 
     now: InForce
     changed: tuple[str, ...]
@@ -64,7 +62,7 @@ class TlsSection:
 
     @property
     def in_force(self) -> InForce:
-        """What counts now."""
+        """The current material."""
         assert self._in_force is not None, "load comes first"
         return self._in_force
 
@@ -78,7 +76,7 @@ class TlsSection:
         return self.in_force.context
 
     def trust(self) -> ClientTrust:
-        """How client certificates are judged now; only where clients show some."""
+        """The current verifier of client certificates. It exists only if clients present them."""
         trust = self.in_force.trust
         assert trust is not None, f"{self.where} asks for no certificates"
         return trust
@@ -89,7 +87,7 @@ class TlsSection:
         self._in_force = InForce(files, context_of(self.settings, files), self._trust_of(files, now_ms))
 
     def read_again(self, now_ms: int) -> Reload:
-        """What the files would put in force now; changes nothing yet."""
+        """Reread the files without applying the result."""
         before = self.in_force
         reading = _Reading(self.settings, self.where, before.files, now_ms)
         trust = self._trust_after(reading, before, now_ms)
@@ -102,11 +100,11 @@ class TlsSection:
         return Reload(InForce(reading.files, context, trust), tuple(reading.changed), tuple(reading.problems))
 
     def take(self, reload: Reload) -> None:
-        """Put it in force."""
+        """Start using the new material."""
         self._in_force = reload.now
 
     def _trust_after(self, reading: _Reading, before: InForce, now_ms: int) -> ClientTrust | None:
-        """What is trusted after this look; gives up lists, then authorities, that cannot be used."""
+        """The trust after a reload. Unusable changes are dropped: first the lists, then the authorities."""
         while reading.trust_changed:
             try:
                 return self._trust_of(reading.files, now_ms, before.trust)
@@ -137,7 +135,7 @@ class TlsSection:
 
 
 class _Reading:
-    """One look at all files of a section: each part new where it is sound, else as before."""
+    """One pass over a section's files. Each part takes its new content if valid, or keeps the old."""
 
     def __init__(self, settings: TlsConfig, where: str, before: TlsFiles, now_ms: int) -> None:
         self.changed: list[str] = []
@@ -153,7 +151,7 @@ class _Reading:
         return any(key in self.changed for key in (f"{self._where}.ca_path", f"{self._where}.crl_path"))
 
     def give_up_trust(self, error: TlsConfigError) -> None:
-        """Leave the lists as they were because of `error`; if they have not changed, the authorities."""
+        """Revert the lists because of `error`. If they have not changed, revert the authorities."""
         self.problems.append(str(error))
         crl = f"{self._where}.crl_path"
         if crl in self.changed:

@@ -1,9 +1,9 @@
 """Certificates, keys, authorities and revocation lists of one broker while it runs.
 
-Read at the start, followed by content, put in force when sound. What is broken changes nothing: one line in
-the log, a metric and an audit event say so until it is mended. Existing connections stay; new ones are
-handshaken with what is in force when they come; those that rest on a client certificate are asked again when
-authorities or lists change. Driver.
+The files are read at the start, and reloaded when their content changes. A broken file changes nothing; a log
+line, a metric and an audit event report it until it is fixed. Existing connections stay open, and new ones
+use the current material. Connections with a client certificate are checked again when the authorities or
+lists change.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ class TlsMaterial:
         self.expiry = ExpiryWatch(config, clock, metrics, self.chains, self._lists_expired)
 
     def of_listener(self, listener: ListenerConfig) -> TlsSection | None:
-        """What a listener uses, loaded; None without TLS. Raises StartFailed."""
+        """The loaded TLS section of a listener; None without TLS. Raises StartFailed."""
         return self._section(self._config.tls_of(listener), _where(listener))
 
     def of_admin(self) -> TlsSection | None:
-        """What the Admin API uses, loaded; None without TLS. Raises StartFailed."""
+        """The loaded TLS section of the Admin API; None without TLS. Raises StartFailed."""
         return self._section(self._config.admin_tls, _where_of_admin(self._config))
 
     def chains(self) -> Mapping[str, tuple[bytes, ...]]:
@@ -72,24 +72,24 @@ class TlsMaterial:
         return found
 
     def server_chains(self) -> Mapping[str, tuple[bytes, ...]]:
-        """Those of them that are shown to clients, by the keys of their pairs."""
+        """The chains that are presented to clients, by the configuration keys of their pairs."""
         end = ".cert_path"
         return {key.removesuffix(end): chain for key, chain in self.chains().items() if key.endswith(end)}
 
     def follow(self, tasks: Tasks) -> None:
-        """Follow the files of everything that was asked for, and warn of what ends soon."""
+        """Watch the files of all loaded sections, and warn about anything that expires soon."""
         for where, watched in self._watched.items():
             tasks.spawn(watched.run(), f"follow the files of {where}")
         tasks.spawn(self.expiry.run(), "ends of certificates")
         tasks.spawn(self._try_again(), "certificates that are refused")
 
     async def look_once(self) -> None:
-        """One look at all files."""
+        """Poll all files once."""
         for watched in self._watched.values():
             await watched.look_once()
 
     def judge_refused_again(self) -> None:
-        """Have files that are refused judged anew with the next rereading."""
+        """Make the next reload check the refused files again."""
         for where, problems in self._reported.items():
             if problems:
                 self._watched[where].forget()
@@ -163,7 +163,7 @@ class TlsMaterial:
 
 
 def sections_in_use(config: Config) -> dict[str, TlsSection]:
-    """What listeners and the Admin API use, by the key of the section and not yet loaded."""
+    """The TLS sections of the listeners and the Admin API, by configuration key and not yet loaded."""
     settings = {_where(listener): config.tls_of(listener) for listener in config.listeners}
     settings[_where_of_admin(config)] = config.admin_tls or settings.get("server.tls")
     return {where: TlsSection(tls, where) for where, tls in settings.items() if tls is not None}

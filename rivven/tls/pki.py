@@ -1,9 +1,8 @@
 """Makes keys, authorities, certificates and lists of revoked ones (X.509 v3, RFC 5280). Pure but for the
 randomness of keys and serial numbers, which the crypto library draws.
 
-What it makes is accepted by verifiers that take the RFC at its word: version 3, critical basicConstraints and
-keyUsage, subject and authority key identifiers, names in subjectAltName. It must not read or write files, and
-judges no trust.
+Its output passes strict verifiers: version 3, critical basicConstraints and keyUsage, subject and authority
+key identifiers, names in subjectAltName. It must not read or write files, and judges no trust.
 """
 
 from __future__ import annotations
@@ -56,11 +55,11 @@ _URI = re.compile(r"[a-z][a-z0-9+.-]*:[!-~]+", re.I)
 
 
 class PkiError(ValueError):
-    """A request that makes no certificate, or an authority that cannot sign: one line."""
+    """A certificate request is invalid, or an authority cannot sign. The message is one line."""
 
 
 class Authority(Struct, frozen=True):
-    """Who signs: `chain` begins with the signer's own certificate, `key` belongs to it."""
+    """A signing authority. `chain` begins with its own certificate, and `key` matches that."""
 
     chain: tuple[x509.Certificate, ...]
     key: PrivateKey
@@ -71,12 +70,12 @@ class Authority(Struct, frozen=True):
 
     @property
     def intermediates(self) -> tuple[x509.Certificate, ...]:
-        """What a certificate made here must bring along: everything but self-signed roots."""
+        """The certificates to send with an issued one: the chain without self-signed roots."""
         return tuple(certificate for certificate in self.chain if certificate.subject != certificate.issuer)
 
 
 class Request(Struct, frozen=True):
-    """A certificate somebody wants: who it names, for what, and for how long from now."""
+    """A request for a certificate: its names, its purposes and its lifetime from now."""
 
     subject: x509.Name
     names: tuple[x509.GeneralName, ...]
@@ -95,7 +94,7 @@ def make_key(kind: str = KEY_KINDS[0]) -> PrivateKey:
 
 def subject_name(common_name: str, organization: str = "") -> x509.Name:
     """A subject. Raises PkiError for a name that X.509 cannot hold (64 characters, RFC 5280 A.1), or that is
-    more than 64 bytes in UTF-8, where the library draws the line."""
+    more than 64 bytes in UTF-8, which is the library's limit."""
     attributes = [(NameOID.ORGANIZATION_NAME, organization)] if organization else []
     attributes.append((NameOID.COMMON_NAME, common_name))
     for _, text in attributes:
@@ -106,7 +105,7 @@ def subject_name(common_name: str, organization: str = "") -> x509.Name:
 
 def alternative_name(text: str) -> x509.GeneralName:
     """A name of subjectAltName from ``dns:broker.example``, ``ip:10.0.0.1``, ``uri:spiffe://a/b``, or the
-    same without the prefix where its form tells. Raises PkiError."""
+    same without the prefix if its form shows the kind. Raises PkiError."""
     kind, colon, value = text.partition(":")
     if not colon or kind not in ("dns", "ip", "uri"):
         kind, value = _kind_of(text), text
@@ -161,7 +160,7 @@ def make_authority(
 
 
 def issue(request: Request, key: PrivateKey, authority: Authority, now: datetime) -> x509.Certificate:
-    """The certificate of `key`. Raises PkiError for a lifetime or names that will not do."""
+    """Issue a certificate for `key`. Raises PkiError for an invalid lifetime or invalid names."""
     if not LIFETIME_MIN <= request.lifetime <= LIFETIME_MAX:
         raise PkiError(f"a certificate lives from 24 hours to {LIFETIME_MAX.days} days")
     if len(request.names) > NAMES_MAX:
@@ -217,7 +216,7 @@ def revocation_list(
 def revoked_entry(
     certificate: x509.Certificate, reason: x509.ReasonFlags | None, now: datetime
 ) -> x509.RevokedCertificate:
-    """One line of a list. No reason is written rather than `unspecified` (RFC 5280 5.3.1)."""
+    """One entry of a list. The reason `unspecified` is omitted (RFC 5280 5.3.1)."""
     builder = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number).revocation_date(now)
     if reason is not None:
         builder = builder.add_extension(x509.CRLReason(reason), critical=False)
@@ -254,7 +253,7 @@ def issued_by(authority: Authority, certificate: x509.Certificate) -> bool:
 
 
 def certificate_pem(*certificates: x509.Certificate) -> bytes:
-    """PEM, one after the other."""
+    """The certificates as concatenated PEM."""
     return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
 
 
@@ -333,7 +332,7 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
 
 
 def _authority_key_identifier(authority: Authority) -> x509.AuthorityKeyIdentifier:
-    """As the authority's own certificate names its key, which need not be by the usual hash."""
+    """Use the key identifier in the authority's own certificate, which may not be the usual hash."""
     try:
         found = authority.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
     except x509.ExtensionNotFound:

@@ -1,9 +1,9 @@
-"""Whether a client's chain is trusted now: by the authorities and revocation lists that are in force. Pure.
+"""Checks a client's chain against the current authorities and revocation lists. It does no I/O.
 
-OpenSSL verifies a chain once, in the handshake, against what the context held then. This is asked after every
-handshake and again whenever authorities or lists change, so that what was resumed, or begun before the
-change, is judged by the same rules (RFC 5280 6). It must not be asked about chains OpenSSL has not verified:
-purposes of the client's own certificate, policies and the like are judged there alone.
+OpenSSL verifies a chain only once, in the handshake. This check runs after every handshake and whenever the
+authorities or lists change, so that resumed and older sessions follow the same rules (RFC 5280 6). Pass only
+chains that OpenSSL has verified, because only OpenSSL checks the purposes of the client's certificate,
+policies and the like.
 """
 
 from __future__ import annotations
@@ -35,9 +35,8 @@ INTERMEDIATES_MAX = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Trusted:
-    """A chain that is trusted. `path` are fingerprints from the client's certificate to an authority;
-    `ends_ms` is when the first certificate of it ends, `until_ms` when the judgement must be made anew though
-    nothing changes."""
+    """A trusted chain. `path` holds the fingerprints from the client's certificate to an authority. `ends_ms`
+    is their earliest expiry. At `until_ms` the chain must be checked again even if nothing has changed."""
 
     path: tuple[bytes, ...] = field(repr=False)
     ends_ms: int
@@ -105,7 +104,7 @@ class ClientTrust:
         self, chain: Sequence[bytes], now_ms: int, before: tuple[bytes, ...] = ()
     ) -> Trusted | Distrusted:
         """Whether a client's chain (DER, its own certificate first) is trusted at this moment. `before` is
-        the path by which it was trusted when OpenSSL had just verified it, empty now that it has."""
+        the path found right after the handshake, and is empty for that first check."""
         try:
             return self._judge(chain, now_ms, before)
         except (ValueError, x509.DuplicateExtension) as error:
@@ -125,11 +124,11 @@ class ClientTrust:
         return Distrusted(refused)
 
     def next_expiry_ms(self, now_ms: int) -> int | None:
-        """When the next list in force runs out; None when none will."""
+        """When the next list in force expires; None when none will."""
         return min((crl.next_update_ms for crl in self.crls if crl.next_update_ms > now_ms), default=None)
 
     def expired(self, now_ms: int) -> list[Crl]:
-        """The lists that have run out."""
+        """The lists that have expired."""
         return [crl for crl in self.crls if crl.next_update_ms <= now_ms]
 
     def _paths(
@@ -155,7 +154,7 @@ class ClientTrust:
                     else f"{certificate.text} is not valid yet"
                 )
             if depth:
-                # An authority's certificate for itself, as when its key changes, makes no path longer.
+                # A self-issued certificate, as used for a key change, does not add to the path length.
                 below = sum(other.subject != other.issuer for other in path[1:depth])
                 problem = self._authority_problem(certificate, below)
                 if problem is not None:
@@ -211,7 +210,7 @@ class ClientTrust:
         return [*_Signatures().issuers(anchor, list(self._anchors.values()))]
 
     def _crls_of(self, authority: _Certificate) -> tuple[Crl, ...]:
-        """The lists this authority signed, of each distribution point the newest."""
+        """The newest list that this authority signed for each distribution point."""
         known = authority.fingerprint
         if known in self._by_issuer:
             return self._by_issuer[known]
@@ -224,9 +223,10 @@ class ClientTrust:
 
 
 class PeerChain:
-    """What one live connection rests on: the chain its client showed, judged by what is in force now.
+    """The client chain of a live connection, checked against the current trust.
 
-    `trust` and `now_ms` (wall clock) are asked whenever the question is."""
+    `trust` and `now_ms` (wall clock) are called for every check.
+    """
 
     __slots__ = ("_chain", "_found", "_judged_by", "_now_ms", "_path", "_trust")
 
@@ -242,11 +242,11 @@ class PeerChain:
 
     @property
     def ends_ms(self) -> int | None:
-        """When the first certificate ends of those that made it trusted; None when it is not."""
+        """The earliest expiry on the trusted path; None if the chain is not trusted."""
         return self._found.ends_ms if isinstance(self._found, Trusted) else None
 
     def problem(self) -> str | None:
-        """Why the certificate no longer counts, None while it does; dear only after something has changed."""
+        """Why the certificate is no longer trusted, or None. This is expensive only after a change."""
         trust, now_ms = self._trust(), self._now_ms()
         found = self._found
         if trust is not self._judged_by or (isinstance(found, Trusted) and now_ms >= found.until_ms):

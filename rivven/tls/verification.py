@@ -60,8 +60,8 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class _Section:
-    """A TLS section with the host names clients reach it by; a `required` one must be in a certificate, of
-    `any_of` one is enough."""
+    """A TLS section and the host names that clients use for it. Certificates must cover every name in
+    `required` and at least one in `any_of`."""
 
     tls: TlsConfig
     where: str
@@ -70,11 +70,11 @@ class _Section:
 
 
 def verify_config(config: Config, now: datetime, within: timedelta, trust: Path | None) -> list[Finding]:
-    """Everything that is to be said about the certificates of a configuration, in its order.
+    """All findings about the certificates of a configuration, in its order.
 
-    `within` is what counts as soon; with `trust`, a bundle of authorities, the chain of each listener without
-    problems is also verified as a strict client that trusts these would. Raises CertificateFileError for that
-    bundle only.
+    `within` is the expiry warning period. With `trust`, a bundle of authorities, the chain of each listener
+    without problems is also verified as a strict client that trusts these would. Raises CertificateFileError
+    for that bundle only.
     """
     found: list[Finding] = []
     for section in _sections(config):
@@ -217,7 +217,7 @@ def _judge_names(
 
 
 def _judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[Finding]:
-    """A bundle of authorities: that it can be read, and until when each of them counts."""
+    """Check that a bundle of authorities can be read, and when each of them expires."""
     try:
         read_authorities(path, key)
         facts = certificate_facts(path)
@@ -271,7 +271,7 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[Finding]
 
 
 def _as_clients_see_it(section: _Section, trust: Path) -> Iterator[Finding]:
-    """A handshake in memory, with a client that takes RFC 5280 at its word, under every advertised name."""
+    """Run an in-memory handshake with a strict RFC 5280 client for every advertised name."""
     key, path = f"{section.where}.cert_path", section.tls.cert_path
     files = replace(read_files(section.tls, section.where), authorities=())
     open_to_all = section.tls.model_copy(
@@ -327,7 +327,7 @@ def _names(facts: CertificateFacts) -> str:
 
 
 def _other_authorities(value: BaseModel, where: str = "") -> Iterator[tuple[str, Path]]:
-    """Every `ca_path` that is not a TLS listener's: whom the broker trusts when it connects to others."""
+    """Every `ca_path` for the broker's outgoing connections, as opposed to those of its listeners."""
     for name in type(value).model_fields:
         inner, key = getattr(value, name), f"{where}.{name}" if where else name
         if isinstance(inner, TlsConfig):

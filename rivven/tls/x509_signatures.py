@@ -1,4 +1,4 @@
-"""Who issued a certificate or a revocation list, as OpenSSL sees it: by name and signature. Pure.
+"""Checks the issuer of a certificate or revocation list as OpenSSL does, by name and signature.
 
 The crypto library's own check compares names byte by byte, and so would refuse chains that OpenSSL accepts.
 It must not judge dates, purposes or trust.
@@ -15,7 +15,7 @@ Name = tuple[frozenset[tuple[str, str]], ...]
 
 
 def comparable(name: x509.Name) -> Name:
-    """The name as RFC 5280 7.1 compares it: letter case and runs of spaces mean nothing."""
+    """The name as RFC 5280 7.1 compares it: letter case and runs of spaces are ignored."""
     return tuple(
         frozenset((attribute.oid.dotted_string, _folded(attribute.value)) for attribute in relative)
         for relative in name.rdns
@@ -23,7 +23,7 @@ def comparable(name: x509.Name) -> Name:
 
 
 def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    """Whether the name and the signature say that `issuer` issued it; signatures over SHA-1 say nothing."""
+    """Whether the name and the signature show that `issuer` issued it. SHA-1 is not accepted."""
     if comparable(certificate.issuer) != comparable(issuer.subject):
         return False
     try:
@@ -48,7 +48,7 @@ def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
 
 
 def list_issued_by(crl: x509.CertificateRevocationList, issuer: x509.Certificate) -> bool:
-    """The same for a revocation list."""
+    """Like `issued_by`, for a revocation list."""
     if comparable(crl.issuer) != comparable(issuer.subject):
         return False
     try:
