@@ -1,11 +1,11 @@
-"""Decisions as events: each denial (up to a rate), the first use of each permission, and counts per minute.
+"""Turns decisions into events: each denial (up to a rate), each permission's first use, counts per minute.
 
 Pure apart from its own counters; the trail calls it on the loop and says what time it is. Counts are kept by
 every attribute that a decision can depend on, so that a count says as much as the single events would.
 The hot path, an allowed decision that was counted before, is two look-ups and an increment.
 
-Names come from clients, so one of them could make up new ones for ever. What the lines about one principal
-may take is therefore bounded; beyond it, decisions of one kind are counted together, whatever their names.
+A client could invent endless names, so the lines about one principal are limited. Beyond the limit, decisions
+of one kind are counted together, whatever their names.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Decisions:
         """Bytes of lines by whom and what they are about, since the last `renew`."""
 
     def renew(self) -> None:
-        """A minute has passed: everybody may cause single lines again."""
+        """Reset every principal's allowance of individual lines. This is called once a minute."""
         self._spent = {}
 
     @property
@@ -130,7 +130,7 @@ class Decisions:
         return self._first(subject, action, decision, request_id)
 
     def counts(self) -> Iterator[AuditEvent]:
-        """End the period: what was counted beyond single events. To be taken when there is time for it."""
+        """End the period and return the counts that no single event covers. They can be consumed later."""
         ended = [self._counts, self._together]
         self._counts, self._together, self._by_subject = {}, {}, {}
         return self._events(ended)
@@ -145,9 +145,9 @@ class Decisions:
     def _first(
         self, subject: Asking, action: Asked, decision: Decided, request_id: Callable[[], str]
     ) -> AuditEvent | None:
-        """A kind of decision that this subject object had not met in this period.
+        """Count the first decision of its kind for this subject object in this period.
 
-        No line shows more of a name than TEXT_CHARS_MAX, so no more of it is kept.
+        Names are cut to TEXT_CHARS_MAX, because no line shows more.
         """
         if not self._may_cause_a_line(subject, action, decision):
             self._count_together(subject, action, decision)
@@ -173,11 +173,11 @@ class Decisions:
         return _event(count, 1, first_use=True, request_id=request_id())
 
     def _may_cause_a_line(self, subject: Asking, action: Asked, decision: Decided) -> bool:
-        """Whether there is room for one more line about who asks, which is taken then."""
+        """Take one line from the caller's allowance. Returns False if it is used up."""
         whose = (*_owner(subject), decision.allowed)
         spent = self._spent.get(whose, 0)
         if not spent and len(self._spent) >= SUBJECTS_MAX:
-            whose = (decision.allowed,)  # who comes later shares what one may have
+            whose = (decision.allowed,)  # Further principals share one allowance.
             spent = self._spent.get(whose, 0)
         if spent >= (ALLOWED_BYTES_MAX if decision.allowed else DENIED_BYTES_MAX) and not (
             decision.allowed and self._each
@@ -210,7 +210,7 @@ class Decisions:
 
 
 def _owner(subject: Asking) -> Key:
-    """Who is behind a decision: the principal, or the address of one that anybody is."""
+    """The principal of a decision, or the client's address if it is anonymous."""
     principal = subject.principal
     return (principal, subject.host) if principal == ANONYMOUS else (principal,)
 

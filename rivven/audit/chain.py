@@ -1,9 +1,8 @@
 """The chain: every line names the SHA-256 of the line before it, over that line's exact bytes.
 
-Pure. A line's number and the hash in it cannot be changed, nor a line taken out, put in or moved, without
-every later line naming another hash. Whoever can rewrite the whole rest of the file can also compute it
-anew: that is found by signatures only as long as the key is safe, and against a head kept elsewhere
-(docs/audit.md).
+This module is pure. Changing, removing, inserting or moving a line changes the hash in every later line. An
+attacker who can rewrite the rest of the file can recompute the hashes. That is detected only by the
+signatures, while the key is safe, or by a head stored elsewhere (docs/audit.md).
 """
 
 from __future__ import annotations

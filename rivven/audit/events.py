@@ -1,7 +1,7 @@
-"""What the audit trail records: one event, its words, and its line of JSON.
+"""An audit event, its vocabulary, and its line of JSON.
 
-Pure. An event carries names, never payloads or secrets; names come from strangers, so texts and lists are cut
-to named lengths. The spelling of a line is drawn in docs/formats.md.
+This module is pure. An event carries names, never payloads or secrets. Names are untrusted, so texts and
+lists are cut to fixed limits. docs/formats.md describes the format of a line.
 """
 
 from __future__ import annotations
@@ -69,9 +69,8 @@ _WORDS: Mapping[tuple[ResourceType, Operation], str] = {
 class AuditEvent:
     """One thing that happened.
 
-    `principal` is ``user:name``, `resource` ``type:name``; `at_ms` (wall clock) is when, None for when the
-    trail takes it. `details` are further facts of this type of event. `signed` asks for a signature of its
-    own.
+    `principal` is ``user:name`` and `resource` is ``type:name``. `at_ms` is wall-clock time; if it is None,
+    the trail sets it. `details` depend on the event's type. `signed` asks for a signature on this line.
     """
 
     event_type: str

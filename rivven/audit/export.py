@@ -1,4 +1,4 @@
-"""Events in other systems' languages: CSV for tables, OCSF for security tools.
+"""Converts events to other formats: CSV for spreadsheets, and OCSF for security tools.
 
 Pure. OCSF 1.5 (schema.ocsf.io): logins are class 3002, and so is the end of a session, as Logoff;
 authorisation decisions and most changes are 6003 (API Activity), changes of users 3001 (Account Change), of
@@ -160,14 +160,14 @@ def to_ocsf(event: Event) -> dict[str, Any]:
 
 
 def _members(event: Event) -> list[str]:
-    """To whom a role is given, or from whom it is taken."""
+    """The principals that gain or lose a role."""
     details = _details(event)
     members = details.get("given_to") or details.get("taken_from") or []
     return [members] if isinstance(members, str) else list(members)
 
 
 def _of_class(class_uid: int, event: Event, action: str) -> dict[str, Any]:
-    """What only some classes have."""
+    """The fields that only some OCSF classes have."""
     details = _details(event)
     user = _user(event.get("principal"))
     actor = {"user": user} if user else {"app_name": "rivven"}
@@ -201,7 +201,7 @@ def _of_class(class_uid: int, event: Event, action: str) -> dict[str, Any]:
             "src_endpoint": source,
         }
     if class_uid == _LIFECYCLE:
-        return {"app": {"name": "rivven", "vendor_name": "Rivven"}}  # who and from where has no place in it
+        return {"app": {"name": "rivven", "vendor_name": "Rivven"}}  # This class has no actor or source.
     return {
         "actor": actor,
         "api": {"operation": action, "service": {"name": "rivven"}},

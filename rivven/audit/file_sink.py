@@ -1,10 +1,10 @@
-"""The file sink: lines in ``audit.log``, rotated by size and age, the oldest files removed by a stated rule.
+"""Writes lines to ``audit.log``, rotates it by size and age, and removes the oldest files as configured.
 
-Driver over the file seam, on a thread of its own. A full file is renamed to ``audit.log.<number of its first
-line, 20 digits>``; its successor begins with the hash of its last line, because every line does. Opening cuts
-what a crash left behind the last whole line, keeps it beside, and has it recorded. A failed write is undone
-and tried again; a failed fsync is final (the kernel may have dropped the pages). Files are removed only after
-the record of their removal is on stable storage.
+This driver uses the file seam, on its own thread. A full file is renamed to ``audit.log.<number of its first
+line, 20 digits>``, and the chain continues in the next file. On opening, a partial line left by a crash is
+moved to a separate file, and that is recorded. A failed write is undone and retried. A failed fsync is final,
+because the kernel may have dropped the pages. Files are removed only after the record of their removal is on
+stable storage.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _RETENTION_MARK: Final = b'"event_type":"audit","principal":null,"action":"reten
 
 
 class FileRules(Struct, frozen=True):
-    """When a file is full and when it goes; None for never."""
+    """When a file is rotated and when it is removed. None means never."""
 
     bytes_max: int = 100 << 20
     age_ms_max: int | None = 86_400_000
@@ -82,7 +82,7 @@ class FileSink:
         return Opened(head if head is not None else self._rotated_head(), tuple(events))
 
     def _make_directory(self) -> None:
-        """The last directory only: a wrong path must not grow a tree."""
+        """Create only the last directory, so that a wrong path does not create a whole tree."""
         if not self._files.exists(self._directory):
             self._files.make_directory(self._directory)
             self._files.sync_directory(posixpath.dirname(self._directory) or ".")
@@ -101,7 +101,7 @@ class FileSink:
         self._began_ms = _milliseconds(first) if first else self._clock.now_ms()
 
     def _cut(self, file: File, tail: Tail) -> AuditEvent:
-        """A crash left part of a line: keep it beside, cut it off."""
+        """Move a partial line that a crash left into a separate file."""
         torn = file.read(tail.size - tail.good_bytes, tail.good_bytes)
         assert tail.head is not None
         kept = f"{self._name}.cut-{tail.head.next_sequence:0{DIGITS}d}"
@@ -116,7 +116,7 @@ class FileSink:
         return AuditEvent(AUDIT, "recovered", f"file:{self._name}", details=details)
 
     def _set_aside(self, file: File, tail: Tail) -> AuditEvent:
-        """Nothing in the end of the file is a line of ours: it stays as it is, under another name."""
+        """Rename a file whose end has no valid audit line, without changing its content."""
         first = read_first(file)
         kept = f"{self._name}.damaged-{first.sequence if first else 0:0{DIGITS}d}-{tail.size}"
         self._files.rename(self._path, f"{self._directory}/{kept}")
@@ -163,7 +163,7 @@ class FileSink:
         try:
             _write_all(self._file, content, self._size)
         except OSError:
-            self._file.truncate(self._size)  # the same lines come again
+            self._file.truncate(self._size)  # The same lines will be retried.
             self._ahead = Ahead()
             raise
         if self._first_sequence is None:
@@ -182,7 +182,7 @@ class FileSink:
         self._synced = True
 
     def _check_untouched(self) -> Sequence[AuditEvent]:
-        """Somebody else removed, replaced or changed the file: keep theirs, say so, and begin another."""
+        """If another process removed, replaced or changed the file, keep theirs, report it and start anew."""
         try:
             found = self._files.size(self._path)
         except FileNotFoundError:
@@ -203,7 +203,7 @@ class FileSink:
             try:
                 self._sync()
             except SinkFailed:
-                pass  # the queue has said what was not delivered
+                pass  # The queue has already reported the undelivered lines.
         self._file = None
 
     # -- rotation and retention ------------------------------------------------------------------------------
@@ -236,7 +236,7 @@ class FileSink:
         )
 
     def _plan_removals(self) -> Sequence[AuditEvent]:
-        """Which files go, as the record of it; they are removed when that record is on stable storage."""
+        """The event that announces which files will be removed once it is on stable storage."""
         if self._doomed:
             return ()  # their record is on its way
         names = self._rotated()

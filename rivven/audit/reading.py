@@ -55,7 +55,7 @@ class EventFilter(Struct, frozen=True):
 def events_of(
     files: Files, paths: Sequence[str], wanted: EventFilter | None = None
 ) -> Iterator[dict[str, Any]]:
-    """Events of files, in order; lines that are none are skipped. Raises OSError."""
+    """The events of the files, in order. Invalid lines are skipped. Raises OSError."""
     for path in paths:
         for data, whole in lines_of(files.open(path, "read")):
             event = parse(data) if whole else None
@@ -81,9 +81,9 @@ def newest_events(files: Files, path: str, count: int, wanted: EventFilter) -> l
 
 
 def parse(data: bytes) -> dict[str, Any] | None:
-    """An event, or None for what is none."""
+    """The event in a line, or None if the line is invalid."""
     try:
         fields = json.loads(data)
-    except (ValueError, RecursionError):  # nesting without end
+    except (ValueError, RecursionError):  # The JSON may be nested too deeply.
         return None
     return fields if isinstance(fields, dict) and "event_type" in fields else None

@@ -12,7 +12,7 @@ from rivven.audit.events import Asking
 
 
 class Request(Protocol):
-    """What begins a request: its id is only made when somebody asks."""
+    """A request, whose id is built only when it is needed."""
 
     @property
     def request_id(self) -> str: ...

@@ -1,7 +1,7 @@
-"""The key that signs checkpoints, and the public halves beside the log: the present one and those before it.
+"""The key that signs checkpoints, and the current and earlier public keys stored beside the log.
 
-Whoever keeps secrets gives the key (PKCS 8, PEM); here it becomes a `Signer`, and its public half is added to
-``signing.pub`` (SubjectPublicKeyInfo, PEM, oldest first) so that lines signed before a rotation can still be
+The key (PKCS 8, PEM) comes from the secret store and becomes a `Signer`. Its public key is appended to
+``signing.pub`` (SubjectPublicKeyInfo, PEM, oldest first), so that lines signed before a rotation can still be
 verified.
 """
 

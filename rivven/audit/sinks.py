@@ -1,9 +1,9 @@
-"""The seam to where audit lines go, and the queue in front of each sink.
+"""The interface of audit sinks, and the queue in front of each sink.
 
-Every sink gets the same lines in the same order, through a queue of its own, so that a slow or broken one
-holds nobody else up. A required sink is never skipped: what it cannot take stays queued (the trail bounds
-that) and administrative changes wait for it or are refused. Another sink that falls behind misses lines, and
-the chain says which. A sink that fails gets the same lines again; whoever reads it may see a line twice.
+Every sink gets the same lines in the same order. Each has its own queue, so that a slow or broken sink does
+not delay the others. A required sink is never skipped: its lines stay queued (up to the trail's limit), and
+administrative changes wait or are refused. An optional sink that falls behind misses lines, and the chain
+says which. Failed writes are retried, so a reader may see a line twice.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class SinkBroken(SinkFailed):
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """What a sink found: the head of the chain it holds (None: it holds none) and what is to be recorded."""
+    """The result of opening a sink: the head of its chain (None if it has none), and events to record."""
 
     head: Head | None = None
     events: tuple[AuditEvent, ...] = ()
@@ -65,14 +65,14 @@ class AuditSink(Protocol):
         ...
 
     def write(self, lines: Sequence[Line], durable: bool) -> Sequence[AuditEvent]:
-        """Returning is acceptance, on stable storage if `durable`; returns what the sink wants recorded.
+        """Store the lines, on stable storage if `durable`. Returns events that the sink wants recorded.
 
-        Raises SinkFailed or OSError; the same lines come again.
+        Raises SinkFailed or OSError, after which the same lines are retried.
         """
         ...
 
     def close(self) -> None:
-        """Give everything back; never raises."""
+        """Release all resources. This never raises."""
         ...
 
 
@@ -125,7 +125,7 @@ class ThreadDelivery:
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """`lines_max` queued for a sink that is not required; `sync_seconds` until written lines are synced."""
+    """An optional sink queues at most `lines_max`. Written lines are synced after `sync_seconds`."""
 
     lines_max: int = 10_000
     sync_seconds: float = 1.0
@@ -173,13 +173,13 @@ class SinkQueue:
 
     @property
     def broken(self) -> bool:
-        """Whether it is not tried again before a restart: a sync failed."""
+        """Whether a failed sync has disabled the sink until a restart."""
         return self._broken
 
     # -- opening and closing ---------------------------------------------------------------------------------
 
     def open(self) -> asyncio.Future[Opened]:
-        """Start to open the sink, again and again if it is not required; the future is for who waits."""
+        """Start opening the sink, with retries if it is optional. The caller may wait for the future."""
         self._opened = asyncio.get_running_loop().create_future()
         self._try_open()
         return self._opened

@@ -36,7 +36,7 @@ class StreamSink:
         return Opened()
 
     def _connect(self) -> Producer:
-        """A client with the settings, and what their files hold, as they are now."""
+        """Create a client from the settings and the current content of the files that they name."""
         from confluent_kafka import KafkaException, Producer
 
         try:
@@ -54,7 +54,7 @@ class StreamSink:
 
     def write(self, lines: Sequence[Line], durable: bool) -> Sequence[AuditEvent]:
         producer = self._producer or self._connect()
-        self._producer = None  # after a failure with another one: authorities are read when it is made
+        self._producer = None  # Retry with a new client, which reads the CA files again.
         failures: list[str] = []
 
         def delivered(error: KafkaError | None, _message: Message) -> None:
@@ -73,7 +73,7 @@ class StreamSink:
 
     def _produce(self, producer: Producer, line: Line, delivered: Any) -> None:
         try:
-            # No key: the topic has one order only when it has one partition, and the lines say theirs.
+            # No key is needed: only a single partition keeps the order, and the lines are numbered.
             producer.produce(self._topic, line.data, on_delivery=delivered)
         except BufferError:
             raise SinkFailed("stream: librdkafka's queue is full") from None

@@ -1,11 +1,10 @@
 """The syslog sink: RFC 5424 messages over UDP (RFC 5426), TCP (RFC 6587) or TLS (RFC 5425).
 
-Driver, on a thread of its own. The message is the line as it is, so the chain can be checked wherever it
-ends up. Servers need not take messages of more than 8,192 octets, and many cut them there without a word: a
-longer line goes in parts. Each part is an object of JSON with the line's short fields, ``part`` of ``parts``
-and ``text``; the texts one after the other are the line. Over TCP and TLS each message begins with its length
-(octet counting). Syslog confirms nothing: what was handed to the network is accepted, so this sink can never
-be a required one.
+This driver runs on its own thread. The message is the unchanged line, so the receiver can check the chain.
+Servers need not accept more than 8,192 octets, and many truncate silently, so a longer line is sent in parts.
+Each part is a JSON object with the line's short fields, ``part``, ``parts`` and ``text``. Joining the texts
+gives the line. Over TCP and TLS each message begins with its length (octet counting). Syslog has no
+acknowledgements, so a line counts as accepted once sent, and this sink can never be required.
 """
 
 from __future__ import annotations
@@ -50,8 +49,8 @@ class SyslogServer(Struct, frozen=True):
 
 
 class SyslogSink:
-    """Implements `AuditSink`. `hostname` and `process_id` stand in every message; `tls_context` makes the
-    context of a connection from the path of authorities, which are read anew each time."""
+    """Implements `AuditSink`. Every message includes `hostname` and `process_id`. `tls_context` builds a
+    connection's context from the CA file, which is read again each time."""
 
     def __init__(
         self,
@@ -94,7 +93,7 @@ class SyslogSink:
             sock.close()
 
     def _closed_by_peer(self) -> bool:
-        """A server never sends: something to read is its goodbye, and what is sent after it is lost."""
+        """A server never sends data, so a readable socket means it has closed. Later writes would be lost."""
         sock = self._socket
         if self._server.transport == "udp" or sock is None:
             return False

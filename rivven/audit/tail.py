@@ -28,7 +28,7 @@ class Numbered(Struct, frozen=True):
 
     @property
     def moment(self) -> datetime | None:
-        """`timestamp` as a time; None when it is none."""
+        """`timestamp` as a time, or None if it is invalid."""
         try:
             return datetime.strptime(self.timestamp, "%Y-%m-%dT%H:%M:%S.%fZ").replace(tzinfo=UTC)
         except ValueError:
@@ -49,7 +49,7 @@ def numbered(data: bytes) -> Numbered | None:
         return None
     try:
         fields = json.loads(data)
-    except (ValueError, RecursionError):  # nesting without end
+    except (ValueError, RecursionError):  # The JSON may be nested too deeply.
         return None
     if not isinstance(fields, dict):
         return None

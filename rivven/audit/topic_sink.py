@@ -23,7 +23,7 @@ BATCH_BYTES_MAX: Final = 512 << 10
 
 
 class Store(Protocol):
-    """What of a partition the sink needs; `replication.partition.Partition` is one."""
+    """The part of a partition's interface that the sink needs."""
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int: ...
     def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None: ...
@@ -39,7 +39,8 @@ class TopicDelivery:
         self._last_there: int | None = None
 
     def connect(self, store: Store, last_there: int | None) -> None:
-        """The partition is there; `last_there` is the number of the last line in it, None without one."""
+        """Start writing to the partition. `last_there` is the number of its last line, or None if it is
+        empty."""
         self._store = store
         self._last_there = last_there
         held, self._held = self._held, None
@@ -75,7 +76,7 @@ class TopicDelivery:
         self._store = None
 
     def _missed(self, first: int) -> tuple[AuditEvent, ...]:
-        """Said once, with the first lines: the topic ends before them because a crash came in between."""
+        """Report once, with the first lines, that the topic missed earlier lines because of a crash."""
         last, self._last_there = self._last_there, None
         if last is None or first <= last + 1:
             return ()

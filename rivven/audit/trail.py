@@ -54,8 +54,9 @@ LINES_AT_ONCE: Final = 50
 
 
 class TrailSettings(Struct, frozen=True):
-    """`types` of events that are recorded, `each` allowed decision or counts, `block` or count when
-    `backlog_max` events wait for a required sink."""
+    """`types` selects the events to record. `each` records every allowed decision instead of counts. `block`
+    makes requests wait when `backlog_max` events are queued for a required sink; otherwise events are
+    counted."""
 
     types: frozenset[str] = frozenset(EVENT_TYPES)
     each: bool = False
@@ -135,7 +136,7 @@ class AuditTrail:
                 self._take(last)
             await self._chain_all()
             self._checkpoint()
-        # All at once: several that hang must not add up.
+        # The sinks close concurrently, so that their timeouts do not add up.
         ends = await asyncio.gather(*(queue.close(TRAIL_SECONDS_TO_CLOSE) for queue in self.queues))
         left = [queue.name for queue, delivered in zip(self.queues, ends, strict=True) if not delivered]
         if left:
@@ -160,7 +161,7 @@ class AuditTrail:
         self._take(event)
 
     def _is_luxury(self, event: AuditEvent) -> bool:
-        """Whether the disk is full and enough was recorded since."""
+        """Whether the disk is full and the allowance of events for that state is used up."""
         self._in_scarcity = self._in_scarcity + 1 if self.scarce() else 0
         spared = self._settings.block or event.event_type in {AUDIT, LIFECYCLE}
         return self._in_scarcity > SCARCE_EVENTS_MAX and not spared
@@ -239,7 +240,7 @@ class AuditTrail:
 
     def _take(self, event: AuditEvent) -> None:
         if event.signed and self._sign is None:
-            # What it announces - the removal of files - waits with it. Each sink has one under way at most.
+            # The removal of files waits for this event. Each sink has at most one such event pending.
             self._to_sign.append(event)
             return
         at_ms = event.at_ms if event.at_ms is not None else self._clock.now_ms()
@@ -262,7 +263,7 @@ class AuditTrail:
         return self.head.next_sequence - 1
 
     async def _chain_all(self) -> None:
-        """The same with all counts, whether there is room or not."""
+        """Like `_chain_pending`, but includes all counts, even if the queues are full."""
         while self._pending or self._counted:
             self._pending.extend((event, self._clock.now_ms()) for event in self._next_counts())
             self._drain()

@@ -1,8 +1,8 @@
-"""Checks files of audit lines offline: every hash, every number, every signature, and what must follow what.
+"""Checks audit files offline: every hash, sequence number and signature, and the order of events.
 
-Driver over the file seam; reads files line by line and never holds one. Editing, deleting and moving lines
-breaks the chain here. Cutting the end off and writing a whole new chain do not: those are found by comparing
-with a head that was kept elsewhere, or by the signatures as long as the key is safe.
+This driver reads line by line through the file seam, and never loads a whole file. Editing, deleting or
+moving lines breaks the chain. Truncating the end or rewriting the whole chain does not. Those are detected by
+a head that was stored elsewhere, or by the signatures as long as the key is safe.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Verifier:
         return report
 
     def _ordered(self, paths: Sequence[str]) -> list[str]:
-        """By the number of the first line, so that any order of arguments will do; files without one last."""
+        """Sort the files by their first sequence number. Files without one come last."""
         keyed: list[tuple[int, int, str]] = []
         for place, path in enumerate(paths):
             first = read_first(self._files.open(path, "read"))
@@ -196,7 +196,7 @@ class Verifier:
             self._unsigned_since = at
         elif (at - self._unsigned_since).total_seconds() > UNSIGNED_SECONDS_MAX:
             self._find(path, number, f"no signature for more than {UNSIGNED_SECONDS_MAX:g} s")
-            self._unsigned_since = datetime.max.replace(tzinfo=UTC)  # said once
+            self._unsigned_since = datetime.max.replace(tzinfo=UTC)  # Report it only once.
 
     def _check_signature(
         self, path: str, number: int, sequence: int, signed: bytes, signature: bytes
@@ -236,7 +236,7 @@ class Verifier:
 
 
 def _number(details: dict[str, Any], name: str) -> int:
-    """A number of a line that anybody may have written; 0 when it is none."""
+    """A number from an untrusted line, or 0 if the value is not a number."""
     found = details.get(name)
     return found if type(found) is int else 0
 

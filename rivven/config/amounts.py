@@ -22,7 +22,7 @@ _TRUTH = {"yes": True, "on": True, "no": False, "off": False}
 
 
 def truth_of(value: Any) -> Any:
-    """True or False for the other words that YAML has for them; any other value as it is."""
+    """Convert YAML's other boolean words to True or False. Any other value is returned unchanged."""
     return _TRUTH.get(value.lower(), value) if isinstance(value, str) else value
 
 

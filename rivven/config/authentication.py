@@ -10,7 +10,7 @@ from rivven.config.values import FilePath, Strict
 
 DECOY_SHAPES_MAX = 16  # each costs a hash at every login
 
-ITERATIONS_MIN, ITERATIONS_MAX = 4096, 1_000_000  # clients refuse less and more
+ITERATIONS_MIN, ITERATIONS_MAX = 4096, 1_000_000  # Clients refuse other counts.
 
 
 class DecoyShape(Strict):

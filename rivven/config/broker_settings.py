@@ -1,8 +1,8 @@
 """The broker settings this node enforces, by Kafka's names, and how they give topics their defaults.
 
-Pure. Ours (without a Kafka name) are max.producer.ids.per.partition, log.dir.reserve.bytes and
-log.encryption.enabled. A row with a `file_key` is set by that key of the file and reported under
-its Kafka name. The defaults are Kafka's unless the text says why not.
+This module is pure. Kafka has no max.producer.ids.per.partition, log.dir.reserve.bytes or
+log.encryption.enabled. A row with a `file_key` is set by that key of the file and reported under its Kafka
+name. The defaults are Kafka's unless the description says why not.
 """
 
 from __future__ import annotations
@@ -376,7 +376,7 @@ def _default_value(topic: Setting, broker: Mapping[str, SettingValue]) -> Settin
 
 
 def synonyms_of(topic_setting: str) -> tuple[str, ...]:
-    """The broker settings that can give a topic setting its default, the one that counts first."""
+    """The broker settings that can give a topic setting its default, in order of precedence."""
     name = TOPIC_SETTINGS[topic_setting].synonym
     if name is None:
         return ()

@@ -1,7 +1,7 @@
 """The development profile: what `rivven server --dev` runs with when no file says otherwise.
 
-The same values stand, commented, in config/development.yaml (a test compares them). It only names files;
-making the certificates and the first password is the work of security.bootstrap.
+config/development.yaml has the same values with comments, and a test compares them. The profile only names
+files. `app.first_start` creates the certificates and the first password.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ DEV_MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
 def development_settings(
     data_dir: Path, *, port: int = DEV_PORT, ipv6: bool | None = None
 ) -> dict[str, object]:
-    """The profile as the configuration file would hold it; `ipv6` adds the ::1 listener (None: where there
-    is one). On another port than the usual metrics and Admin API take any free one: a second server runs
-    beside the first."""
+    """The profile as configuration data. `ipv6` adds the ::1 listener (None: if available). With a
+    non-default port, metrics and the Admin API use any free ports, so that a second server can run beside the
+    first."""
     usual_listener = {"protocol": "sasl_ssl", "sasl": DEV_MECHANISMS}
     listeners: list[dict[str, object]] = [{"name": "dev", "bind": f"127.0.0.1:{port}", **usual_listener}]
     if has_ipv6_loopback() if ipv6 is None else ipv6:

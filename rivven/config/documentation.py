@@ -1,5 +1,4 @@
-"""The configuration explained, made from the models and tables themselves: the commented file and the
-manual page.
+"""Generates the commented configuration file and the manual page from the models and tables.
 
 Pure text. `tools/write_docs.py` writes the results into config/ and docs/; a test compares them.
 """
@@ -184,7 +183,7 @@ def _fields(model: type[BaseModel], path: str, indent: int, first: str = "") -> 
         value = _EXAMPLES.get(where, _yaml(info.get_default()))
         off = "" if info.is_required() or where not in _EXAMPLES else "# "
         lines.append(f"{margin}{off}{name}: {value}")
-    if first:  # the list dash stands on the first key, behind the comments about it
+    if first:  # The list dash goes on the first key, after its comments.
         index = next(i for i, line in enumerate(lines) if not line.lstrip().startswith("#"))
         lines[index] = first + lines[index].lstrip()
     return lines

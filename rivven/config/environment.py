@@ -120,7 +120,7 @@ def _kind_of(location: list[int | str], part: str) -> str:
 
 
 def _value(kind: str, text: str) -> object:
-    """A text as the key wants it: a list of names has commas, all else is read as in the file."""
+    """Convert a text for its key. Lists of names are split at commas; the rest is read as in the file."""
     if kind == "list[str]":
         return [part.strip() for part in text.split(",")] if text.strip() else []
     return text.strip() if kind in ("bool", "int", "float") else text

@@ -1,6 +1,6 @@
-"""Reading `auth.oidc.issuers_file`: a YAML file with the key `issuers`, strict as the configuration file.
+"""Reads `auth.oidc.issuers_file`, a YAML file with the key `issuers`, as strictly as the configuration.
 
-It reads and checks; following the file while the broker runs is the broker's.
+It only reads and checks. The broker watches the file for changes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Reading the configuration: YAML file, then RIVVEN_* environment, then what the command line says;
-checked strictly.
+"""Loads and strictly checks the configuration: the YAML file, then RIVVEN_* variables, then command options.
 
-Every problem is reported as place (file or environment variable), key path and reason. It never logs,
-prints or keeps a secret, and values of refused keys are not repeated where a secret could stand.
+Every problem is reported with its source (file or environment variable), key path and reason. It never logs,
+prints or keeps a secret, and does not repeat a refused value that could be one.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ def load(
     ConfigError with every problem found.
     """
     source = str(path) if path else "environment"
-    # A section whose every line is a comment reads as null; it says as much as one that is not there.
+    # A section with only comments is read as null, and treated as absent.
     content = {key: value for key, value in (read_yaml(path) if path else {}).items() if value is not None}
     data = {**_development(content, env, overrides or {}, dev_port), **content} if dev else content
     origins = overrides_from(env, data)
@@ -75,7 +74,7 @@ def validate(
 
 
 def _unknown_broker_settings(settings: object, source: str, origins: Mapping[str, str]) -> list[Problem]:
-    """All of them at once: whoever brings a server.properties has many."""
+    """Report all unknown settings at once, because a copied server.properties has many."""
     if not isinstance(settings, Mapping):
         return []
     names = [str(name) for name in settings if name not in BROKER_SETTINGS]

@@ -1,4 +1,4 @@
-"""The configuration file as strict values: what may stand in it, its defaults, and what contradicts what.
+"""The strict model of the configuration file: its keys, their defaults, and the checks between them.
 
 Values only: no file, environment or socket is touched here. A key exists only if the broker enforces it;
 unknown keys are refused by `load`. Units are in the names.
@@ -108,8 +108,8 @@ class Config(Strict):
 
     @cached_property
     def broker(self) -> Mapping[str, SettingValue]:
-        """Every broker setting by its Kafka name, defaults included, keys of the file that set one under
-        the Kafka name."""
+        """Every broker setting by its Kafka name, including defaults and those set by other keys of the
+        file."""
         return MappingProxyType({**broker_defaults(), **self._from_keys(), **self._own_broker_values()})
 
     @cached_property
@@ -128,12 +128,12 @@ class Config(Strict):
         return (listener.tls or self.server.tls) if listener.uses_tls else None
 
     def authenticates(self, listener: ListenerConfig) -> bool:
-        """Whether nobody gets in on this listener without proving who he is."""
+        """Whether every client of this listener must authenticate."""
         tls = self.tls_of(listener)
         return listener.uses_sasl or (tls is not None and tls.client_auth == "required")
 
     def names_by_certificate(self, listener: ListenerConfig) -> bool:
-        """Whether client certificates say who is there: with SASL on top it is SASL that does."""
+        """Whether client certificates give the identity. If SASL is also used, SASL gives it."""
         tls = self.tls_of(listener)
         return tls is not None and tls.client_auth != "none" and not listener.uses_sasl
 
@@ -161,7 +161,7 @@ class Config(Strict):
 
     @property
     def other_name_sources(self) -> dict[str, str]:
-        """The prefixes of external sources of names that are no issuers, by what to call them."""
+        """The name prefixes of external identity sources other than issuers, keyed by their labels."""
         if self.admin_asks_for_certificates or any(map(self.names_by_certificate, self.listeners)):
             return {"auth.mtls_mapping": self.auth.mtls_mapping.prefix}
         return {}

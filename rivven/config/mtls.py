@@ -1,6 +1,6 @@
 """The sections about client certificates: which name in one is the principal, and which are refused.
 
-Values and their contradictions only; the deny-list's file is read by the broker, again whenever it changes.
+This module only validates values. The broker reads the deny-list file, and reloads it on changes.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pydantic import Field, model_validator
 from rivven.config.values import FilePath, Strict
 
 RULES_MAX = 64  # each is tried at each login until one matches
-DENIED_MAX = 1_000  # more belong into denied_file
+DENIED_MAX = 1_000  # Longer lists belong in denied_file.
 TEXT_MAX = 1_024  # characters of a rule or an entry
 
 

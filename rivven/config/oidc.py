@@ -1,6 +1,6 @@
 """The section `auth.oidc`: identity providers whose signed tokens are accepted (OAUTHBEARER, HTTP bearer).
 
-Values and their contradictions only; reading `issuers_file` is `issuers_file`'s, fetching keys the broker's.
+This module only validates values. `issuers_file` reads the file of issuers, and the broker fetches keys.
 """
 
 from __future__ import annotations
@@ -136,8 +136,8 @@ def split_url(url: str) -> SplitResult:
 
 
 def url_problem(url: str, insecure: bool) -> str | None:
-    """Why keys must not be fetched from `url`; None when they may be. Keys that came in the clear would let
-    whoever changed them log in as anybody."""
+    """Why keys must not be fetched from `url`, or None if they may be. An attacker who changed keys on an
+    unencrypted connection could log in as anybody."""
     try:
         parts = split_url(url)
     except ValueError as error:
@@ -150,8 +150,8 @@ def url_problem(url: str, insecure: bool) -> str | None:
 def issuers_problem(
     issuers: Sequence[OidcIssuerConfig], insecure: bool, others: Mapping[str, str] | None = None
 ) -> str | None:
-    """Why these issuers cannot be trusted together; None when they can. `others` holds the prefixes of other
-    external sources of names, by what to call them. The text starts with the key of the wrong issuer."""
+    """Why these issuers cannot be trusted together, or None if they can. `others` maps the labels of other
+    identity sources to their prefixes. The text starts with the key of the offending issuer."""
     for index, issuer in enumerate(issuers):
         problem = url_problem(issuer.document_url, insecure)
         if problem:

@@ -1,6 +1,4 @@
-"""The parts of `authorization` that a candidate can have too: roles, Cedar policies; and the candidate
-itself.
-"""
+"""The shadow candidate, and the parts of `authorization` that it can also have: roles and Cedar policies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sections `rate_limiting`, `validation` and `security`: how much, of what shape, and from where.
+"""The sections `rate_limiting`, `validation` and `security`: rates, record limits and allowed networks.
 
 Kafka's client quotas are not here: they are data of the cluster and change while it runs.
 """
@@ -40,7 +40,7 @@ class RateLimitingConfig(Strict):
     """Rates of requests; whoever is above one is throttled, never refused."""
 
     enabled: bool = Field(default=True, description="Whether the rates below hold.")
-    # `global` is a word of Python.
+    # `global` is a Python keyword.
     everybody: RateConfig | None = Field(default=None, alias="global", description="All clients together.")
     per_client: RateConfig | None = Field(default=None, description="Each principal.")
     per_topic: RateConfig | None = Field(default=None, description="Produce and Fetch of each topic.")

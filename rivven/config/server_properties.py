@@ -38,7 +38,7 @@ _INSTEAD = {
 
 
 def instead_of(name: str) -> str:
-    """The reason to refuse a name below `broker:` that is no broker setting, with the way on."""
+    """The error for an unknown name under `broker:`, with advice on what to use instead."""
     for advice, names in _INSTEAD.items():
         if re.fullmatch(names, name):
             return f"is Kafka's: {advice}"

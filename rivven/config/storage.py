@@ -1,6 +1,6 @@
 """The section `storage`: whether data is encrypted on disk, and who keeps the keys.
 
-Values and their contradictions only; nothing is opened here.
+This module only validates values. It opens nothing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """YAML as configuration needs it: plain values only, and a key given twice is an error.
 
-A name stays as it was typed: YAML would make 83 of the user 00123, False of the user `no` and 1.1 of the
-topic 1.10. So numbers are texts here, and whoever wants one says so. Imported only when there is a file to
-read. It knows nothing about which keys exist.
+Names stay as typed. YAML would turn the user 00123 into 83, the user `no` into False and the topic 1.10 into
+1.1, so numbers stay text unless the caller asks for them. This module is imported only when there is a file
+to read, and does not know which keys exist.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ _LINE_END = re.compile(r"\r\n|[\n\r\x85\u2028\u2029]")
 
 
 def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
-    """What is wrong with a text as its writer sees it: the scanner names what it met, often a line later."""
+    """Explain a syntax error in the author's terms. The scanner names only a token, often a line too late."""
     mark, begun = error.problem_mark or error.context_mark, error.context_mark
     reason = str(error.problem or error.context)
     if mark is None:

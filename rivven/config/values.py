@@ -94,7 +94,7 @@ _OTHER_WORDS = {"warn": "warning", "tlsv1.2": "1.2", "tlsv1.3": "1.3"}
 
 @functools.cache
 def _words_of(section: type[BaseModel]) -> dict[str, dict[str, str]]:
-    """By the key of each field that takes fixed words: what they are in lower case."""
+    """The allowed words in lower case, by the key of each field that has fixed choices."""
     found = {}
     for name, info in section.model_fields.items():
         words = _literals_in(info.annotation)

@@ -1,1 +1,1 @@
-"""HTTP beside the Kafka listeners: metrics and health. It never serves records and knows no Kafka message."""
+"""Serves metrics, health and the Admin API over HTTP. It never serves records or Kafka messages."""

@@ -19,8 +19,8 @@ _JSON = "application/json"
 
 
 class Application:
-    """`metrics` gives content type and metrics for an Accept header, `health` facts with a boolean "healthy",
-    `ready` whether clients are served."""
+    """`metrics` returns the content type and metrics for an Accept header. `health` returns facts with a
+    boolean "healthy". `ready` returns whether clients are served."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The broker's metrics in the Prometheus text format 0.0.4, or in OpenMetrics 1.0.0 for who asks for it.
+"""Renders the metrics in the Prometheus text format 0.0.4, or in OpenMetrics 1.0.0 on request.
 
 A collector translates telemetry's plain instruments when a scrape comes; nothing is counted here. Imported
 only when the metrics listener starts: prometheus-client is not needed to serve Kafka clients.
@@ -37,7 +37,7 @@ class MetricsCollector(Collector):
 
 
 class Exposition:
-    """Renders the metrics of one broker; owns its registry, so two brokers in one process do not meet."""
+    """Renders one broker's metrics. It has its own registry, so brokers in one process do not collide."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._registry = CollectorRegistry(auto_describe=False)
@@ -56,7 +56,7 @@ class Exposition:
 
 
 def wants_openmetrics(accept: str) -> bool:
-    """Whether an Accept header (RFC 9110 12.5.1) names OpenMetrics and likes the text format no better."""
+    """Whether an Accept header (RFC 9110 12.5.1) names OpenMetrics and does not rank plain text higher."""
     liked = {_TEXT: (-1, 0.0), _OPENMETRICS: (-1, 0.0)}  # how exactly a range names it, and its quality
     for entry in accept.lower().split(","):
         kind, *parameters = (part.strip() for part in entry.split(";"))
@@ -72,7 +72,7 @@ def wants_openmetrics(accept: str) -> bool:
 
 
 def _exactness(kind: str, version: str | None, offered: tuple[str, str]) -> int:
-    """How exactly a range names a format, -1 if not at all; wildcards ask for nothing but text."""
+    """How specifically a media range matches a format, or -1 if it does not. Wildcards match only text."""
     if kind == offered[0]:
         return 2 if version is None else 3 if version == offered[1] else -1
     return {"*/*": 0, "text/*": 1}.get(kind, -1) if offered == _TEXT else -1
@@ -96,7 +96,7 @@ def _translate(family: Family[Counter] | Family[Gauge] | Family[Histogram]) -> M
     if family.kind == "counter":
         counters = CounterMetricFamily(family.name, family.doc, labels=labels)
         for values, child in family.children():
-            if isinstance(child, Counter | Gauge):  # a gauge: whoever counts holds the number
+            if isinstance(child, Counter | Gauge):  # A gauge stands for a total that is kept elsewhere.
                 counters.add_metric(_visible(values), child.value)
         return counters
     gauges = GaugeMetricFamily(family.name, family.doc, labels=labels)
@@ -107,7 +107,7 @@ def _translate(family: Family[Counter] | Family[Gauge] | Family[Histogram]) -> M
 
 
 def _visible(values: Sequence[str]) -> list[str]:
-    """Label values that drive no terminal: the format escapes line breaks, quotes and backslashes only."""
+    """Make label values safe for terminals. The format escapes only newlines, quotes and backslashes."""
     return [visible(value) for value in values]
 
 

@@ -1,10 +1,8 @@
-"""Receive buffers used again: a fresh megabyte costs more to map and zero than to fill from a socket.
+"""Reuses receive buffers, because a new megabyte costs more to map and zero than to fill from a socket.
 
-Pure. A buffer given back may still be looked at (a log that has not written it yet); it is handed out again
-only
-when no view of it is left. What a buffer held before is always overwritten before anybody reads it: a frame
-is
-exactly the bytes received. It must not know connections or sockets.
+A returned buffer may still be in use, for example by a log that has not written it yet, so it is reused only
+when no view of it is left. Old content is never read, because a frame is exactly the bytes received. This
+module is pure and must not know connections or sockets.
 """
 
 from __future__ import annotations
@@ -51,7 +49,7 @@ class BufferPool:
         return bytearray(_rounded(size))
 
     def give_back(self, buffer: bytearray) -> None:
-        """The request is over; views that still exist are respected."""
+        """Return a finished request's buffer. It is not reused while views of it exist."""
         if not SMALLEST <= len(buffer) <= LARGEST:
             return
         self._kept.append(buffer)
@@ -61,7 +59,7 @@ class BufferPool:
 
 
 def _is_free(buffer: bytearray) -> bool:
-    """Whether no view of the buffer exists: Python refuses to resize one that is being looked at."""
+    """Whether no view of the buffer exists. Python refuses to resize a buffer that has one."""
     try:
         buffer.append(buffer.pop())
     except BufferError:

@@ -120,7 +120,7 @@ class Connection:
 
     @property
     def expected_bytes(self) -> int:
-        """The announced size of the frame being received, 0 between frames: what the driver admits by."""
+        """The announced size of the incoming frame, or 0 between frames. The driver reserves memory by it."""
         return 0 if self._frame is None else self._expected
 
     @property
@@ -129,7 +129,7 @@ class Connection:
         return self._held_bytes
 
     def authenticated(self) -> None:
-        """The peer is known: frames up to `max_frame_bytes`, and pipelining is the driver's to bound."""
+        """Allow frames up to `max_frame_bytes` after a login. From now on the driver limits pipelining."""
         self._limit = self._max_frame_bytes
         self._max_pipelined = None
         self._allocation = FIRST_ALLOCATION
@@ -139,10 +139,11 @@ class Connection:
         return self._scratch if self._frame is None else self._frame[self._filled :]
 
     def bytes_received(self, count: int) -> list[Frame]:
-        """`count` bytes are in the buffer: the requests they complete, in order.
+        """Report that `count` bytes are in the buffer. Returns the requests that they complete, in order.
 
-        Raises TlsOnPlaintext, HttpOnKafkaPort, MalformedFrameSize, FrameTooLarge or ProtocolError; behind
-        whole frames of the same read the error is kept as `failure` instead, so that they are answered.
+        Raises TlsOnPlaintext, HttpOnKafkaPort, MalformedFrameSize, FrameTooLarge or ProtocolError. If the
+        same read had complete frames first, the error is stored in `failure` instead, so that they are
+        answered.
         """
         if self._frame is None:
             frames: list[Frame] = []
@@ -190,7 +191,7 @@ class Connection:
         return ready
 
     def _cut(self, data: memoryview, frames: list[Frame]) -> None:
-        """Frames out of scratch bytes; what is left over starts the next frame."""
+        """Cut frames out of the scratch buffer. The remaining bytes start the next frame."""
         pos, end = 0, len(data)
         if self._prefix:
             missing = 4 - len(self._prefix)
@@ -218,7 +219,7 @@ class Connection:
         return end
 
     def _grow(self) -> None:
-        """Double the buffer. A new one: a view of the old may still be held, which forbids resizing."""
+        """Move to a buffer of twice the size. The old one cannot be resized while a view of it exists."""
         smaller = self._frame
         assert smaller is not None
         self._allocate(min(self._expected, 2 * self._filled))
@@ -252,7 +253,7 @@ def _size(buffers: Sequence[Buffer] | None) -> int:
 
 
 def _recognise(start: bytes) -> None:
-    """The first four bytes of a connection, read as what else they may be."""
+    """Detect TLS or HTTP in the first four bytes of a connection."""
     if start.startswith(_TLS_HANDSHAKE):
         raise TlsOnPlaintext(
             "TLS handshake on a plaintext listener: the client must use the TLS port, or no TLS"

@@ -54,7 +54,7 @@ class SharedTopic:
         return found
 
     def with_operations(self, operations: int) -> TopicWithOperations:
-        """The same entry, saying what the asker may do with the topic (KIP-430)."""
+        """The same entry, with the operations that the caller may perform on the topic (KIP-430)."""
         return TopicWithOperations(self, operations)
 
 

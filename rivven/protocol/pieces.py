@@ -1,7 +1,7 @@
-"""A long message as several short ones that together say the same, and their answers as one.
+"""Splits a long message into equivalent short ones, and joins their answers.
 
-Pure. What is cut are lists, also those inside elements of lists: a topic with a hundred thousand partitions
-becomes several topics of the same name. Whoever works through the pieces can pause after each.
+This module is pure. It splits lists, including nested ones: a topic with a hundred thousand partitions
+becomes several topics of the same name. The caller can pause after each piece.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def _lists(struct: type[Struct]) -> tuple[str, ...]:
 
 
 def _elements(struct: Struct, enough: int) -> int:
-    """How many elements its lists hold; counting ends where it is `enough`."""
+    """Count the elements in a struct's lists, stopping at `enough`."""
     count = 0
     for name in _lists(type(struct)):
         values = getattr(struct, name)
@@ -113,7 +113,7 @@ def _copy(whole: S, lists: dict[str, list[Any]]) -> S:
 
 
 def _were_one(last: Any, first: Any) -> bool:
-    """Whether two neighbours are the halves of one element: equal but for lists that are both filled."""
+    """Whether two neighbours are halves of one element: they differ only in lists that neither has empty."""
     if not isinstance(last, Struct) or type(last) is not type(first) or not _lists(type(last)):
         return False
     return all(

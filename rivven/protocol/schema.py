@@ -1,4 +1,4 @@
-"""The notation in which messages are declared: one line a field, the class is the schema.
+"""The notation for declaring messages. A class is the schema, with one line for each field.
 
     class DeleteRecordsRequest(Request, api=ApiKey.DELETE_RECORDS):
         class DeleteRecordsPartition(Struct):
@@ -10,7 +10,7 @@ versions in which it may be null, its tag, its default and the kind of entity it
 fields of every version: a field that a version does not carry has its default after parsing, and is silently
 left out when writing. Arrays name their element: a primitive ("i32") or a struct nested in the same message.
 
-This module must not know a byte layout; `compiler` turns declarations into parse and write functions.
+This module must not know a byte layout. `parse_compiler` and `write_compiler` generate the codecs.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Field:
         return self.versions[0] <= version <= self.versions[1]
 
     def nullable_in(self, version: int) -> bool:
-        """Whether null may stand on the wire in this version."""
+        """Whether the field may be null in this version."""
         return self.nullable is not None and self.nullable[0] <= version <= self.nullable[1]
 
 

@@ -309,7 +309,7 @@ def client_final(
 
 
 def verify_server_final(message: bytes, expected: bytes) -> None:
-    """The server knows the password too, or ScramError."""
+    """Check that the server knows the password too. Raises ScramError otherwise."""
     if not hmac.compare_digest(message.partition(b",")[0], expected):
         raise ScramError("server-final: the server refused, or does not know the password")
 
@@ -369,7 +369,7 @@ def _token_auth(extensions: list[str]) -> bool:
 
 
 def _check_extensions(extensions: list[str], where: str, taken: str) -> None:
-    """Each is a name with a value; none repeats an attribute of the message, `taken`, or is mandatory."""
+    """Each extension must have a name and a value, must not be in `taken`, and must not be mandatory."""
     for extension in extensions:
         name, _, value = extension.partition("=")
         if not _EXTENSION.fullmatch(name) or not value or name in taken:

@@ -127,7 +127,7 @@ class _WriteCompiler:
             self._sized(field.kind, value, nullable)
 
     def _length(self, kind: str, length: str) -> None:
-        """Append a length that is one too high already when compact (0 = null)."""
+        """Append a length. In compact form, the caller has already added one (0 means null)."""
         if not self._layout.flexible:
             self._run.append(("h" if kind == "string" else "i", length))
             self._flush()

@@ -117,13 +117,12 @@ class ClientConnection:
 
     @property
     def idle(self) -> bool:
-        """Nothing of this client is being worked on and nothing waits to be sent."""
+        """Whether no request is in progress and no answer waits to be sent."""
         return not (self._queue or self._produces or self._exclusive or self._out)
 
     @property
     def busy(self) -> bool:
-        """A request is being worked on (a parked fetch, a join) or must wait: silence of the client is not
-        idleness."""
+        """Whether a request is running or waiting (a parked fetch, a join), so a quiet client is not idle."""
         return bool(self._produces or self._exclusive or self._mute.active)
 
     def drain(self) -> None:
@@ -151,8 +150,8 @@ class ClientConnection:
         self._maybe_finish()
 
     def _session_ended(self, reason: str) -> None:
-        """The identity was taken away: nothing more is read or begun, what waits for others is dropped, and
-        a peer that does not take its answers does not keep the connection."""
+        """The identity was revoked. Stop reading and starting requests, drop the parked ones, and close even
+        if the peer does not read its answers."""
         subject = self.session.subject
         whose = "" if subject is None else f" of {subject.principal}"
         self.close_after_answers(f"session {self.session.id}{whose} ended: {reason}")
@@ -221,7 +220,7 @@ class ClientConnection:
         )
 
     def _update_reading(self) -> None:
-        """Read again when the reasons not to are gone; TLS may hold bytes that no event will announce."""
+        """Resume reading once nothing prevents it. TLS may hold bytes that no socket event will announce."""
         may_read = self._may_read()
         if may_read and not self._reader_on:
             self._set_reader(True)
@@ -261,7 +260,7 @@ class ClientConnection:
             self.transport.handshake()
         except WouldBlock as wait:
             self._set_writer(wait.needs_write)
-            self._set_reader(not wait.needs_write)  # else what nobody reads yet would wake the loop for ever
+            self._set_reader(not wait.needs_write)  # Otherwise unread bytes would keep waking the loop.
             return False
         except ssl.SSLError as error:
             reason = tls_reason(error)
@@ -318,7 +317,7 @@ class ClientConnection:
     # -- requests --------------------------------------------------------------------------------------------
 
     def _pump(self) -> None:
-        """Start what may start now."""
+        """Start the requests that may run now."""
         queue = self._queue
         while queue and self._exclusive is None and self.state is State.OPEN and not self._draining:
             if self._mute.active or self._dispatch.holds_back(self._resume):

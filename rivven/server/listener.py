@@ -116,7 +116,7 @@ class Listener:
         self._metrics = observer
         self._tasks = Tasks()
         self._emptied = asyncio.Event()
-        # One for all connections: each read is reported before another connection reads.
+        # All connections share it, because each read is processed before the next.
         self._scratch = bytearray(SCRATCH_BYTES)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
         self._pool = BufferPool()
@@ -242,7 +242,7 @@ class Listener:
         connection.begin()
 
     def _place(self, host: str) -> str | None:
-        """Count a connection; why there is no place for it, None when it has one."""
+        """Count a new connection. Returns the reason if there is no room for it, otherwise None."""
         refused = self._admission.admit(host)
         if refused is not None and self._admission.make_room(host, self._clock.monotonic()):
             refused = self._admission.admit(host)
@@ -267,7 +267,7 @@ class Listener:
         self._admission.release(connection.session.host)
 
     async def _sweep(self) -> None:
-        """Close those who take too long: handshake, authentication, idleness."""
+        """Close connections whose handshake, login or idle time has exceeded its limit."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
             now = self._clock.monotonic()
@@ -286,8 +286,8 @@ class Listener:
             if now - connection.closing_since > CLOSING_SECONDS_MAX:
                 connection.abort("closing took too long")
         elif connection.session.over:
-            # Kafka would wait for the next request; an idle connection would stay open for ever. Who is
-            # logging in anew may finish: nothing else is served meanwhile.
+            # Kafka waits for the next request, which leaves idle connections open. A client that is
+            # reauthenticating may finish, since nothing else is served meanwhile.
             exchange = connection.session.exchange
             overdue = connection.session.now_ms() - (connection.session.expires_at_ms or 0)
             if (

@@ -1,8 +1,8 @@
-"""One non-blocking socket, plain or TLS, behind the same four verbs.
+"""One non-blocking socket, plain or TLS, behind the same interface.
 
-Reading and writing never block: `receive_into` and `send` say how far they came. TLS works through memory,
-not on the socket: OpenSSL asks a socket twice for each record, and clients send a record for each message, so
-that half of the time of a produce request would be system calls.
+`receive_into` and `send` never block, and return how many bytes they moved. TLS uses memory buffers instead
+of the socket. On a socket, OpenSSL reads twice for each record, and clients send a record for each message,
+so system calls would take half the time of a produce request.
 """
 
 from __future__ import annotations
@@ -57,8 +57,8 @@ DISCARDED_READS_MAX = 16
 class WouldBlock(Exception):
     """Nothing can be read or written now. `needs_write` says which event will help.
 
-    Always a new one: an exception raised twice keeps the traceback, and with it the frames and their buffers,
-    of every time it was raised.
+    Always raise a new instance. A reused exception keeps every earlier traceback alive, with its frames and
+    their buffers.
     """
 
     def __init__(self, needs_write: bool) -> None:
@@ -90,7 +90,7 @@ class PlainTransport:
             raise WouldBlock(needs_write=False) from None
 
     def send(self, buffers: deque[memoryview]) -> int:
-        """Send from the front of `buffers`, dropping what left; returns bytes sent."""
+        """Send from the front of `buffers` and remove what was sent. Returns the number of bytes."""
         try:
             sent = self.socket.sendmsg(list(islice(buffers, SEND_BUFFERS_MAX)))
         except (BlockingIOError, InterruptedError):
@@ -99,7 +99,7 @@ class PlainTransport:
         return sent
 
     def peer_chain(self) -> tuple[bytes, ...]:
-        """Nobody shows a certificate here."""
+        """There are no certificates without TLS."""
         return ()
 
     def pending(self) -> int:
@@ -115,7 +115,7 @@ class PlainTransport:
 
 
 class TlsTransport:
-    """TLS through memory: what is on the way is at most one chunk out and `CIPHERTEXT_BYTES` in."""
+    """TLS through memory. It buffers at most one outgoing chunk and `CIPHERTEXT_BYTES` of input."""
 
     __slots__ = (
         "_chunk_bytes",
@@ -167,11 +167,12 @@ class TlsTransport:
             return
 
     def receive_into(self, buffer: memoryview) -> int:
-        """As many records as are there and fit: a C client sends records of 1 KiB, and whoever calls works
-        once for each call, so a record at a time would be a third of the speed. The socket is asked once: it
-        could go on for ever with messages that hold no data.
+        """Decrypt as many records as are available and fit. C clients send records of 1 KiB, and returning
+        one per call would cut the speed to a third. The socket is read only once, because a peer could send
+        endless messages without data.
 
-        Raises as the plain one, and ssl.SSLError."""
+        Raises WouldBlock, OSError or ssl.SSLError.
+        """
         filled, read, asked = 0, self._tls.read, False
         size = min(len(buffer), self.read_turn_bytes)
         while filled < size:
@@ -192,7 +193,7 @@ class TlsTransport:
                 break
             except ssl.SSLError:
                 self._push_what_goes()
-                if filled:  # the next call meets what this one met
+                if filled:  # The next call will hit the same condition.
                     break
                 raise
             if not got:
@@ -213,7 +214,7 @@ class TlsTransport:
         return sent
 
     def _answer_for_tls(self) -> None:
-        """Send what the protocol itself has to answer, to a key update. Raises ssl.SSLError."""
+        """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""
         if self._outgoing.pending:
             self._push_what_goes()
             if self._outgoing.pending > UNTAKEN_BYTES_MAX:
@@ -242,7 +243,7 @@ class TlsTransport:
                 sent = self.socket.send(self._unsent)
             except (BlockingIOError, InterruptedError):
                 raise WouldBlock(needs_write=True) from None
-            # An empty view would keep the bytes it is of.
+            # An empty view would keep its underlying buffer alive.
             self._unsent = self._unsent[sent:] if sent < len(self._unsent) else _NOTHING
 
     def _push_what_goes(self) -> None:
@@ -263,7 +264,7 @@ class TlsTransport:
 
     def notify_close(self) -> None:
         """Send close_notify if the socket takes it now."""
-        if not self._unsent:  # else the client would take the goodbye for a part of what did not reach it
+        if not self._unsent:  # Otherwise the client would read close_notify as part of the unsent data.
             with contextlib.suppress(OSError, ValueError):
                 self._tls.unwrap()
             self._push_what_goes()
@@ -277,8 +278,8 @@ Transport = PlainTransport | TlsTransport
 
 
 def _discard_input(sock: socket.socket) -> None:
-    """Read and forget what is there already: closing a socket with unread bytes sends a reset, upon which the
-    peer's system throws away answers that the peer has not read yet."""
+    """Discard the bytes that have already arrived. Closing a socket with unread bytes sends a reset, which
+    makes the peer's system drop answers that it has not read yet."""
     with contextlib.suppress(OSError):
         for _ in range(DISCARDED_READS_MAX):
             if not sock.recv(DISCARDED_BYTES):
@@ -318,14 +319,14 @@ def _error(reason: str) -> ssl.SSLError:
 
 
 def blames_certificate(error: ssl.SSLError) -> bool:
-    """Whether a handshake failed because of what the client showed, or did not show, of itself."""
+    """Whether a handshake failed because the client's certificate was bad or missing."""
     return isinstance(error, ssl.SSLCertVerificationError) or (
         error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
     )
 
 
 def tls_reason(error: ssl.SSLError) -> str:
-    """One line for the log: the common mistakes named, the rest as OpenSSL says it."""
+    """One line for the log. Common mistakes are explained; other errors keep OpenSSL's text."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the client certificate: {error.verify_message}"
     reason = error.reason or str(error)

@@ -115,7 +115,7 @@ class Family(Generic[Instrument]):
         return child
 
     def forget(self, *values: str) -> None:
-        """Show nothing for these label values any more: what they name is gone."""
+        """Remove the instrument for these label values, because what they name no longer exists."""
         self._children.pop(values, None)
 
     def children(self) -> Iterator[tuple[tuple[str, ...], Instrument]]:

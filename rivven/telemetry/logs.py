@@ -1,8 +1,7 @@
 """Structured logs on standard error: one JSON object or one readable line per event.
 
-Built on the standard logging tree, so that libraries end up in the same place. Lines are written by a
-thread: a reader that stalls must not stall the event loop. When it stalls for long, lines are dropped and
-counted, never memory.
+It uses standard logging, so that libraries log to the same place. A thread writes the lines, so that a
+stalled reader cannot stall the event loop. After a long stall, lines are dropped and counted to bound memory.
 """
 
 from __future__ import annotations

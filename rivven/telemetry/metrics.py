@@ -1,8 +1,8 @@
-"""Every metric of the broker, by name; one object made by the composition root and handed to who counts.
+"""Every metric of the broker, in one object that the composition root passes to the components.
 
-The methods are what components declare as their observers; here those of connections and requests, in
-security_metrics and storage_metrics the others; each is O(1). It renders nothing (http.exposition does) and
-knows no protocol: API names are given.
+Components call its methods as observers, and each is O(1). Those for connections and requests are here; the
+others are in security_metrics and storage_metrics. It renders nothing (http.exposition does) and knows no
+protocol: the API names are passed in.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Metrics(SecurityMetrics, StorageMetrics):
         self.sent_bytes.value += size
 
     def answered(self, api_key: int, seconds: float) -> None:
-        """A request was answered, counted from its last byte in to its answer queued."""
+        """A request was answered. The time runs from receiving its last byte to queuing its answer."""
         self._request_seconds(api_key).observe(seconds)
 
     def denied(self, api_key: int) -> None:
@@ -60,7 +60,7 @@ class Metrics(SecurityMetrics, StorageMetrics):
         self._denied.labelled(self._api(api_key)).value += 1
 
     def throttled(self, quota: str, seconds: float) -> None:
-        """A client was told to be silent because of a quota."""
+        """A client was throttled because of a quota."""
         self._throttled.labelled(quota).value += 1
         self._throttled_seconds.labelled(quota).value += seconds
 
@@ -78,7 +78,7 @@ class Metrics(SecurityMetrics, StorageMetrics):
         self.fetched_bytes.value += size
 
     def watch_memory(self, requests: Callable[[], float], responses: Callable[[], float]) -> None:
-        """Where the bytes of requests and answers in flight are read."""
+        """Set the sources for the bytes of requests and answers in flight."""
         self._request_memory.source = requests
         self._response_memory.source = responses
 

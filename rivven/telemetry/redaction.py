@@ -1,7 +1,7 @@
-"""Keeping secrets out of log lines: the last gate, after the rule that nobody logs them.
+"""Removes secrets from log lines, as a last defence in case one is logged by mistake.
 
-Pure. Fields with telling names lose their value; texts lose what looks like a password assignment, a
-private key, a stored verifier or a SCRAM proof.
+This module is pure. It hides the values of fields with sensitive names, and any text that looks like a
+password assignment, a private key, a stored verifier or a SCRAM proof.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def redact_text(text: str) -> str:
 
 
 def redact_fields(fields: Mapping[str, object]) -> dict[str, object]:
-    """The fields with the values of telling names hidden and other texts cleaned."""
+    """The fields, with values hidden where the name is sensitive, and other texts redacted."""
     return {name: HIDDEN if _SECRET_NAMES.search(name) else _clean(value) for name, value in fields.items()}
 
 

@@ -1,4 +1,4 @@
-"""The metrics that exist, by name: what defines them, counts into them and renders them meets here.
+"""The registry of metrics by name, shared by the code that defines, updates and renders them.
 
 A plain container. It knows no metric by name (metrics, security_metrics and storage_metrics define them) and
 renders none (http.exposition does).

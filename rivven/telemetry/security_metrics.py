@@ -1,7 +1,7 @@
-"""The metrics of who comes in and what they may: logins, users, certificates, policies, the audit trail.
+"""The security metrics: logins, users, certificates, policies and the audit trail.
 
-The methods are what components of security declare as their observers; each is O(1). It decides nothing and
-sees no credential: names of mechanisms, sections and outputs are given.
+Security components call these methods as observers, and each is O(1). They decide nothing and see no
+credentials, only the names of mechanisms, sections and outputs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class SecurityMetrics(Registry):
         self._authenticated.labelled(mechanism).value += 1
 
     def authentication_failed(self, mechanism: str) -> None:
-        """A client failed to."""
+        """A login failed."""
         self._authentication_failed.labelled(mechanism).value += 1
 
     def keys_fetched(self, issuer: str, ok: bool) -> None:
@@ -34,7 +34,7 @@ class SecurityMetrics(Registry):
         self._key_fetches.labelled(issuer, "success" if ok else "failure").value += 1
 
     def policies_loaded(self, count: int, now_ms: int) -> None:
-        """Other policies came into force."""
+        """New policies took effect."""
         self._policies.set(count)
         self._policies_loaded.set(now_ms / 1000)
 
@@ -43,23 +43,23 @@ class SecurityMetrics(Registry):
         self._policy_failures.value += 1
 
     def users_file_reloaded(self, taken: bool) -> None:
-        """The users file was taken over, or is refused as it is now."""
+        """The users file was reloaded, or its current content was refused."""
         self._users_file_refused.set(0 if taken else 1)
 
     def followed_file(self, key: str, *, refused: bool) -> None:
-        """A file of people's is in force as it is now, or is refused."""
+        """The current content of a watched file was applied or refused."""
         self._followed_files.labelled(key).set(1 if refused else 0)
 
     def watch_passwords(
         self, waiting: Callable[[], float], derivations: Callable[[], float], refused: Callable[[], float]
     ) -> None:
-        """Where waiting, checked and turned away passwords of PLAIN and Basic are read."""
+        """Set the sources for the waiting, completed and refused password checks of PLAIN and Basic."""
         self._passwords_waiting.source = waiting
         self._password_derivations.source = derivations
         self._passwords_refused.source = refused
 
     def shadow_compared(self, outcome: str) -> None:
-        """The candidate of `authorization.shadow` was asked what had been decided."""
+        """A decision was compared with that of the candidate in `authorization.shadow`."""
         self._shadow.labelled(outcome).value += 1
 
     def shadow_dropped(self) -> None:
@@ -77,18 +77,18 @@ class SecurityMetrics(Registry):
         self._tls_reloads.labelled(section, "success" if ok else "failure").value += 1
 
     def tls_refused(self, section: str, refused: bool) -> None:
-        """Whether files of TLS are refused as they are now."""
+        """Set whether the current TLS files are refused."""
         self._tls_refused.labelled(section).set(1 if refused else 0)
 
     def watch_chain(self, file: str, days: Callable[[], float] | None) -> None:
-        """Where the days until a chain ends are read; None when it is not used any more."""
+        """Set the source for the days until a chain expires. None means that it is no longer used."""
         if days is None:
             self._chain_days.forget(file)
         else:
             self._chain_days.labelled(file).source = days
 
     def watch_crl(self, file: str, days: Callable[[], float]) -> None:
-        """Where the days until the next revocation list is due are read."""
+        """Set the source for the days until the next revocation list is due."""
         self._crl_days.labelled(file).source = days
 
     def watch_audit(
@@ -98,7 +98,7 @@ class SecurityMetrics(Registry):
         backlog: Callable[[], float],
         sinks: Mapping[str, tuple[Callable[[], float], Callable[[], float], Callable[[], float]]],
     ) -> None:
-        """Where the audit trail's totals are read, and of each output failures, missed lines and health."""
+        """Set the sources for the audit totals, and for each output's failures, missed lines and health."""
         self._audit_lines.source, self._audit_dropped.source = lines, dropped
         self._audit_backlog.source = backlog
         for name, (failures, missed, healthy) in sinks.items():

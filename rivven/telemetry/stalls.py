@@ -110,8 +110,8 @@ class LoopStalls:
     def _watch(self) -> None:
         while not self._stopped.wait(NOTICE_SECONDS):
             if self._seen is None and time.monotonic() - self._due > NOTICE_SECONDS / 2:
-                # Not into a variable: until the next stall it would keep what the loop's functions held then,
-                # open files of deleted topics for one.
+                # A variable would keep the stack's objects alive until the next stall, for example the open
+                # files of deleted topics.
                 self._seen = name_of(sys._current_frames().get(self._loop_thread))
 
     def _collecting(self, phase: Literal["start", "stop"], info: dict[str, int]) -> None:

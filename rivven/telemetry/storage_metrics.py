@@ -1,7 +1,7 @@
 """The metrics of what is stored: commits, partitions, compaction, and the keys of what is encrypted.
 
-The methods are what the log and the keys declare as their observers; each is O(1). It opens nothing and
-sees no key: who holds a number hands it over, or a way to read it.
+The log and the keys call these methods as observers, and each is O(1). They open nothing and see no key. A
+caller passes in a number, or a function that reads it.
 """
 
 from __future__ import annotations
@@ -58,22 +58,22 @@ class StorageMetrics(Registry):
         size: Callable[[], float],
         free: Callable[[], float],
     ) -> None:
-        """Where partitions, offline partitions, bytes stored and bytes free of the log directory are read."""
+        """Set the sources for the log directory's partitions, offline partitions, used and free bytes."""
         self._partitions.source = partitions
         self._offline.source = offline
         self._log_size.source = size
         self._free.source = free
 
     def watch_unreadable(self, batches: Callable[[], float]) -> None:
-        """Where the number of stored batches that nobody can read is read."""
+        """Set the source for the number of unreadable batches."""
         self._unreadable.source = batches
 
     def watch_checking(self, read_bytes: Callable[[], float], damaged: Callable[[], float]) -> None:
-        """Where the totals of the background check are read."""
+        """Set the sources for the totals of the background check."""
         self._checked.source, self._found_damaged.source = read_bytes, damaged
 
     def watch_compaction(self, sources: Mapping[str, Callable[[], float]]) -> None:
-        """Where the compactor's totals are read, by the names of `COMPACTION_TOTALS`."""
+        """Set the sources for the compactor's totals, named as in `COMPACTION_TOTALS`."""
         for name, source in sources.items():
             self._compaction[name].source = source
 
@@ -98,8 +98,8 @@ class StorageMetrics(Registry):
         waiting_topics: Callable[[], float],
         data_keys: Callable[[], float],
     ) -> None:
-        """Where calls of the key provider by operation and outcome, topics whose keys could not be had, and
-        data keys in memory are read."""
+        """Set the sources for key provider calls (by operation and outcome), topics with unavailable keys,
+        and data keys in memory."""
         for (operation, outcome), source in calls.items():
             self._provider_calls.labelled(operation, outcome).source = source
         self._waiting_topics.source, self._data_keys.source = waiting_topics, data_keys
@@ -113,8 +113,8 @@ class StorageMetrics(Registry):
         pending: Callable[[], float],
         called_off: Callable[[], float],
     ) -> None:
-        """Where bytes re-encrypted and still to re-encrypt, whether a topic is being shredded, whether that
-        waits, and pending certificates are read."""
+        """Set the sources for bytes re-encrypted and remaining, whether a shredding is running or waiting,
+        and pending certificates."""
         self._reencrypted.source, self._to_reencrypt.source = done, left
         self._erasing.source, self._erasing_waits.source = erasing, waiting
         self._pending_erasures.source, self._called_off_erasures.source = pending, called_off

@@ -1,2 +1,2 @@
-"""The Admin API: over HTTP what Kafka has no API for. Every route is a row of one table, and nothing here
-decides about security by hand: rows state their permission, the guard applies it."""
+"""The Admin API offers over HTTP what Kafka has no API for. Every route is a row of one table. A row states
+its permission, and the gate enforces it."""

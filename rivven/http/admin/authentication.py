@@ -1,8 +1,8 @@
-"""Who sends an HTTP request: Basic, Bearer or the client certificate of its connection.
+"""Authenticates an HTTP request by Basic, Bearer or the client certificate of its connection.
 
-The verifying is done where the Kafka listeners have it done; here are only the headers (RFC 7617, RFC 6750).
-Every refusal looks the same and comes as late as the back-off of the address says. Passwords and tokens
-travel over TLS only. Nothing is remembered between requests.
+It only parses the headers (RFC 7617, RFC 6750), and uses the same verifiers as the Kafka listeners. All
+refusals look the same and are delayed by the address's back-off. Passwords and tokens are accepted only over
+TLS. Nothing is remembered between requests.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ class CertificateVerifier(Protocol):
 
 
 class RequestAuthentication:
-    """Belongs to the event loop. A verifier that is None is a way in that this broker does not offer;
-    `anonymous` lets callers without TLS in as ``User:ANONYMOUS`` (``insecure: true`` only)."""
+    """Belongs to the event loop. A verifier is None if the broker does not offer that method. `anonymous`
+    admits callers without TLS as ``User:ANONYMOUS`` (``insecure: true`` only)."""
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class RequestAuthentication:
         raise unauthenticated()
 
     def _record(self, result: str, mechanism: str, peer: Peer, principal: str, reason: str) -> None:
-        """Once per connection that succeeds, and every failure."""
+        """Record every failure, and the first success of each connection."""
         if self._trail is not None:
             event = AuditEvent(
                 AUTHENTICATION,
@@ -148,7 +148,7 @@ class RequestAuthentication:
         return identity.expires_at_ms is not None and identity.expires_at_ms <= self._clock.now_ms()
 
     async def _step(self, authorization: Sequence[str], peer: Peer) -> tuple[str, Step]:
-        """A header wins over a certificate: a wrong password is not rescued by one."""
+        """A header takes precedence, so a wrong password fails even with a valid certificate."""
         if not authorization:
             return CERTIFICATE, self._by_certificate(peer)
         scheme, _, value = authorization[0].partition(" ")
@@ -185,7 +185,7 @@ class RequestAuthentication:
 
 
 def unauthenticated() -> Problem:
-    """The one answer to whoever could not prove who he is, or did not try."""
+    """The answer to all missing or wrong credentials."""
     return Problem(
         401, "log in with a user and password, a token or a client certificate", headers=CHALLENGES
     )

@@ -1,6 +1,6 @@
-"""Routes that explain: why somebody may or may not do something, who may, and what somebody may.
+"""Routes that explain decisions, list who has a permission, and list a principal's permissions.
 
-Anybody may ask about himself; asking about others needs Describe on the cluster.
+Callers may always ask about themselves. Asking about others needs Describe on the cluster.
 """
 
 from __future__ import annotations
@@ -240,12 +240,12 @@ class AuthzRoutes:
     def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()
     ) -> Subject:
-        """Whom the question is about: the caller as he is, or anybody else as he would come in."""
+        """The subject of the question: the caller, or another principal as it would be after a login."""
         own = call.subject
         try:
             about_self = not member or parse_member(member) == str(own.principal)
             if about_self and not groups:
-                call.access.used = True  # anybody may ask about himself
+                call.access.used = True  # Callers may always ask about themselves.
                 return own
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
             return self._explainer.subject(member or f"user:{own.principal.name}", address, groups)
@@ -290,7 +290,7 @@ def routes(explainer: Explainer) -> list[Route]:
 
 
 def _check_address(address: str) -> None:
-    """No request comes from anything else, so an answer about it would be about nothing."""
+    """Refuse anything but an IP address, since no request could come from it."""
     if not address:
         return
     try:

@@ -166,7 +166,7 @@ def _listener(view: ListenerView) -> ListenerInfo:
 
 
 def _certificate(key: str, chain: Sequence[bytes]) -> CertificateInfo:
-    """What new connections are shown; the file may hold another one by now that is refused."""
+    """The certificate served to new connections. The file may now hold another that was refused."""
     try:
         periods = [validity(certificate) for certificate in chain]
     except MalformedCertificate as error:

@@ -1,4 +1,4 @@
-"""Routes about erasing topics, and about what proves it: shredding and certificates."""
+"""Routes for shredding topics, and for the certificates that prove the erasure."""
 
 from __future__ import annotations
 

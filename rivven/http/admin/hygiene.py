@@ -1,7 +1,7 @@
-"""What every HTTP request must look like before anything else looks at it, and what every answer carries.
+"""Checks every HTTP request before it is routed, and adds the headers that every answer carries.
 
-An ASGI application around the real one. A browser that was lured to another site, a name rebound to this
-address, a request that two programs could read differently: refused here, for every route alike.
+This ASGI application wraps the real one. On all routes, it refuses cross-site requests, DNS rebinding, and
+requests that two programs could parse differently.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ AsgiApplication = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 class Hygiene:
-    """`names` are the host names callers may use, lower case, without port; `probes` the paths that answer
-    under any name, because who probes knows an address only."""
+    """`names` are the host names that callers may use, in lower case and without a port. `probes` are the
+    paths that answer under any name, because a probe knows only an address."""
 
     def __init__(self, application: AsgiApplication, names: Collection[str], probes: Collection[str]) -> None:
         self._application = application
@@ -64,7 +64,7 @@ class Hygiene:
             if message["type"] == "http.response.start":
                 started = True
                 extra = list(RESPONSE_HEADERS)
-                if body.unread or refused:  # what follows would be taken for a request, or never end
+                if body.unread or refused:  # The rest could be read as a request, or be endless.
                     extra.append((b"connection", b"close"))
                 message["headers"] = [*message.get("headers", ()), *extra]
             await send(message)
@@ -100,8 +100,8 @@ class Hygiene:
 
 
 def require_json(types: Sequence[str], codings: Sequence[str]) -> None:
-    """For routes that change something: a form of another site cannot send JSON, and a compressed body has no
-    size. `types` and `codings` are the headers Content-Type and Content-Encoding. Raises the 415 problem."""
+    """Require uncompressed JSON for changes: a cross-site form cannot send JSON, and a compressed body has an
+    unknown size. `types` is Content-Type and `codings` is Content-Encoding. Raises the 415 problem."""
     if not _is_json(types):
         raise Problem(415, "requests that change something are sent as application/json")
     if codings:
@@ -137,8 +137,8 @@ class _Body:
         return message
 
     def dropped_before(self, send: Send) -> Send:
-        """An answer after which the rest of a body that is too large is read, within limits, before the
-        connection closes: a client that is still sending would not see the answer."""
+        """After the answer, read the rest of an oversized body, within limits, before closing. Otherwise a
+        client that is still sending would not see the answer."""
 
         async def answer(message: Message) -> None:
             if message["type"] != "http.response.body":

@@ -1,8 +1,8 @@
 """Pagination of the Admin API: ``?limit=&after=``, the same for every list.
 
-Lists are sorted by a key that is shown with each item; `after` is the key of the last item seen, and `next`
-in an answer is what to send as `after` for the next page (null: that was all). Keys, not positions: items
-that come or go between two pages neither repeat nor hide others.
+Lists are sorted by a key that is shown with each item. `after` is the key of the last item seen. An answer's
+`next` is the `after` of the next page, or null at the end. Unlike positions, keys do not repeat or skip items
+when the list changes between two pages.
 """
 
 from __future__ import annotations

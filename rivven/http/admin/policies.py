@@ -1,4 +1,4 @@
-"""Routes about Cedar policies: those in force. They are changed where they come from, in their directory."""
+"""Routes that show the active Cedar policies. Policies are changed only in their directory."""
 
 from __future__ import annotations
 

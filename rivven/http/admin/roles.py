@@ -1,4 +1,4 @@
-"""Routes about roles: which there are, who has them, and changing those that are not of a file."""
+"""Routes that list roles and their members, and change the roles that do not come from a file."""
 
 from __future__ import annotations
 
@@ -250,7 +250,7 @@ def _changing(on: RoleRoutes) -> list[Route]:
 
 
 def _permissions(call: AdminRequest) -> dict[str, list[str]]:
-    """What a role is to let through, for the audit log: ``topic:orders-*:produce,describe``."""
+    """A role's permissions as text for the audit log: ``topic:orders-*:produce,describe``."""
     return {
         "permissions": [
             f"{permission.resource}:{','.join(permission.actions)}" for permission in call.body.permissions

@@ -53,7 +53,7 @@ class Raw:
 
 @dataclass(slots=True)
 class AdminRequest:
-    """One request that passed the checks of its row: who asks, and what came with it."""
+    """A request that passed the checks of its row, with its caller and its data."""
 
     subject: Subject
     identity: Authenticated
@@ -79,9 +79,9 @@ Handler = Callable[[AdminRequest], Awaitable[BaseModel | Raw | None]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One row. `audited` is the audit event's type, required for unsafe methods; `target` names what is
-    changed, with path parameters in braces (``user:{name}``), `names` does so where only the body knows.
-    `facts` is what the audit log hears of a body; it must leave out what is secret."""
+    """One row. `audited` is the audit event's type, required for unsafe methods. `target` names what is
+    changed, with path parameters in braces (``user:{name}``); `names` takes it from the body instead. `facts`
+    selects what the audit log records of a body, and must leave out secrets."""
 
     method: Method
     path: str
@@ -124,7 +124,7 @@ class Route:
 
 
 def filled(template: str, parameters: Mapping[str, str]) -> str:
-    """`template` with ``{name}`` replaced once by parameters; values are not looked into again."""
+    """`template` with each ``{name}`` replaced by its parameter. Inserted values are not expanded."""
     return _PARAMETER.sub(lambda match: parameters[match.group(1)], template)
 
 

@@ -1,4 +1,4 @@
-"""The route that makes secrets of the broker anew, with encryption on or off; it shows none of them."""
+"""The route that rotates the broker's secrets, with encryption on or off. It never shows them."""
 
 from __future__ import annotations
 

@@ -66,15 +66,15 @@ class AdminServer(HttpListener):
         *,
         networks: AllowedNetworks | None = None,
     ) -> None:
-        """Say who may connect, with which certificate, and what answers. `tls` gives the current context,
-        None for a listener without TLS; `build` is called on a thread, `built` once it has returned. Whoever
-        is not of the `networks` gets no byte."""
+        """Configure admission, TLS and the application. `tls` gives the current context, or is None without
+        TLS. `build` is called on a thread, and `built` after it returns. Nothing is sent to peers outside
+        `networks`."""
         self._admission, self._tls, self._build, self._built = admission, tls, build, built
         self._networks = networks or self._networks
 
     def judge_certificates(self, judge: Judge, refused: Callable[[str, str], None]) -> None:
-        """Ask `judge` about every chain a client shows, once it connects and at every `recheck`; `refused`
-        hears the address and the reason."""
+        """Check each client's chain with `judge`, when it connects and at every `recheck`. `refused` is
+        called with the address and the reason."""
         self._judge, self._refused = judge, refused
 
     def recheck(self) -> None:

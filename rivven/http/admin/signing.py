@@ -1,6 +1,6 @@
-"""Routes about the keys that sign: of audit checkpoints on every broker, of certificates where it encrypts.
+"""Routes for the keys that sign audit checkpoints and, with encryption, certificates of erasure.
 
-Public halves only ever pass through them.
+Only public keys pass through them.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class _Signers:
 
 
 def not_encrypting() -> Problem:
-    """What a broker answers that has no keys of stored data."""
+    """The answer of a broker without encryption at rest."""
     return Problem(501, "this broker does not encrypt: see storage.encryption")
 
 

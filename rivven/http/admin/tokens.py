@@ -1,8 +1,8 @@
 """Routes about API tokens: list, make, rotate, revoke.
 
-Everybody manages its own; those of others take Kafka's permissions: DescribeTokens on the owner (or Describe
-on the token) to see, CreateTokens on the owner to make, rotate and revoke. A secret is in the answer to its
-making and nowhere else. Nothing is managed with a token.
+Users manage their own tokens. Seeing another user's token needs DescribeTokens on the owner or Describe on
+the token. Creating, rotating or revoking it needs CreateTokens on the owner. A secret appears only in the
+answer that creates it. A caller who logged in with a token cannot manage tokens.
 """
 
 from __future__ import annotations
@@ -238,7 +238,7 @@ def _refuse_tokens(call: AdminRequest) -> None:
 
 
 def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None:
-    """For tokens of others."""
+    """Check the permission that another user's token needs."""
     if owner != call.subject.principal:
         call.require(operation, ResourceType.USER, str(owner))
 
@@ -263,7 +263,7 @@ async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
 
 
 def _missing(call: AdminRequest) -> Exception:
-    """404 for who may see any token of this id, else what somebody else's would get."""
+    """404 if the caller may see any token with this id, otherwise the answer for another user's token."""
     call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, call.path["id"])
     return not_found("there is no such token")
 

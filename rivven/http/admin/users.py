@@ -1,7 +1,7 @@
-"""Routes about users: what Kafka's API has no words for - enabled, groups, passwords checked for complexity.
+"""Routes for what Kafka's API cannot do with users: enabling, groups and password complexity checks.
 
-A password arrives over TLS only, is turned into verifiers at once and kept nowhere. Users of the users file
-are shown and changed by nobody but the file.
+A password arrives only over TLS, is turned into verifiers at once, and is never stored. Users from the users
+file are shown, but can be changed only in that file.
 """
 
 from __future__ import annotations
