@@ -140,7 +140,7 @@ class KmsProvider:
             "Decrypt", wrapped.key_id, CiphertextBlob=wrapped.blob, EncryptionContext=dict(context)
         )
         if answer.get("KeyId") != wrapped.key_id:
-            self._metadata(wrapped.key_id)  # KeyGone, if it is that
+            self._metadata(wrapped.key_id)  # raises KeyGone if the key is gone
             raise KeyMismatch(f"{wrapped.key_id} did not wrap this, another key did")
         plain = answer.get("Plaintext")
         if not isinstance(plain, bytes) or not 0 < len(plain) <= PLAIN_BYTES_MAX:
@@ -244,7 +244,7 @@ class KmsProvider:
         except KeyGone:
             return "destroyed"
         if key_id in self._scheduled and self._settling.recent(key_id):
-            if found == "enabled":  # from before: a deletion that is called off leaves the key disabled
+            if found == "enabled":  # a stale answer: a cancelled deletion leaves the key disabled
                 return "pending-destruction"
             if found == "disabled":
                 self._settling.shown(key_id, changed_since=True)
@@ -364,7 +364,7 @@ class KmsProvider:
         except NoRegionError:
             raise KeyRefused("no region: set kms.region") from None
         except NoCredentialsError:
-            self._let_go()  # a client keeps that there were none, and an instance may still get them
+            self._let_go()  # a client caches missing credentials, which may still arrive
             raise ProviderUnavailable(f"{operation} with {key_id}: no credentials were found") from None
         except ParamValidationError:
             raise KeyRefused(f"{operation} with {key_id}: not a valid request") from None

@@ -183,7 +183,7 @@ class VaultProvider:
                 binds = False
             except InvalidRequest as error:
                 if error.says("encryption key not found", "disallowed by policy", "too new"):
-                    return True  # refused for another reason: the next key tells
+                    return True  # refused for another reason; check again with the next key
                 binds = True
             if len(self._binds) >= NAMES_MAX:
                 return binds
@@ -196,7 +196,7 @@ class VaultProvider:
         try:
             binds = self._binds_context(name, blob)
         except KeyProviderError:
-            return  # what was asked for is open; the next key tells
+            return  # the requested key is open; check again with the next key
         if not binds:
             _log.warning(
                 "the server ignores associated_data: what %s has wrapped opens for any use, and it wraps"

@@ -182,7 +182,7 @@ class VaultSession:
                     token="",  # not None: the environment's token is not ours
                     session=session,
                     timeout=config.timeout_secs / ATTEMPTS,
-                    allow_redirects=False,  # the token would go wherever the answer says
+                    allow_redirects=False,  # a redirect could send the token anywhere
                     namespace=config.namespace,
                 )
             return self._client.adapter
@@ -204,7 +204,7 @@ class VaultSession:
             try:
                 fresh = self._log_in()
             except ProviderUnavailable:
-                self._refused_at = float("-inf")  # nobody has said no
+                self._refused_at = float("-inf")  # the server did not refuse the login
                 raise
         return fresh if fresh != refused else None
 
@@ -240,7 +240,7 @@ class VaultSession:
         try:
             data = self._request("get", "auth/token/lookup-self", None, token, ATTEMPTS).get("data") or {}
         except (_Denied, KeyRefused, KeyGone, InvalidRequest):
-            data = {}  # a policy may forbid the question; whether the token is good, the next request tells
+            data = {}  # a policy may forbid this lookup; the next request tests the token
         return {
             "client_token": token,
             "lease_duration": data.get("ttl", 0),

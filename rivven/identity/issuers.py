@@ -83,5 +83,5 @@ class Issuers:
         return self.distrusted(credential.issuer)
 
     def distrusted(self, issuer: str) -> str | None:
-        """Why an issuer's credential is no longer trusted, ignoring changed settings; else None."""
+        """Why the issuer is no longer trusted, or None if it is. Changed settings are ignored."""
         return None if issuer in self._trusted else f"the issuer {issuer} is no longer trusted"

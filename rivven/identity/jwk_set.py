@@ -138,7 +138,7 @@ def _key(jwk: Any) -> VerificationKey:
 
 
 def _verifier(jwk: dict[str, Any], algorithm: str) -> Callable[[bytes, bytes], bool]:
-    from jwt import PyJWK, PyJWTError  # an extra, and slow to import: only where keys are
+    from jwt import PyJWK, PyJWTError  # imported late, because it is optional and slow to load
 
     try:
         key = PyJWK(jwk, algorithm)

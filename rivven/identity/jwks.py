@@ -96,7 +96,7 @@ class IssuerKeys:
         before = self._keys
         try:
             async with asyncio.timeout(WAIT_SECONDS_MAX):
-                if self._fetching and self._pending is not None:  # may have read what was there before
+                if self._fetching and self._pending is not None:  # the running fetch may return stale keys
                     await asyncio.shield(self._pending)
                 if self._keys is before if kid is None else not self._knows(kid):
                     await asyncio.shield(self._next_fetch())

@@ -71,7 +71,7 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
         found = json.loads(data.decode("utf-8"), object_pairs_hook=_unique, parse_constant=_no_constant)
     except MalformedJwt as error:
         raise MalformedJwt(f"{what}: {error}") from None
-    except (ValueError, RecursionError):  # not UTF-8, not JSON, numbers or nesting without end
+    except (ValueError, RecursionError):  # invalid UTF-8 or JSON, a huge number or too deep nesting
         raise MalformedJwt(f"{what}: not JSON") from None
     if not isinstance(found, dict):
         raise MalformedJwt(f"{what}: not a JSON object")

@@ -47,7 +47,7 @@ class PlainAuthenticator:
 
 
 def parse_message(token: bytes) -> tuple[str, str]:
-    """The user and the password. Raises ValueError if it violates RFC 4616 or impersonates another user."""
+    """(user, password). Raises ValueError if the message violates RFC 4616 or acts for another user."""
     if len(token) > MESSAGE_BYTES_MAX:
         raise ValueError("PLAIN: a message longer than any name and password")
     try:

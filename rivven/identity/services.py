@@ -53,7 +53,7 @@ class AuthenticationServices:
 
     def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
         like = self.users.scram_shape(user)
-        shape = Shape(*(like or (0, 0)))  # made for everybody, as the time must tell nothing
+        shape = Shape(*(like or (0, 0)))  # always built, so that timing reveals nothing
         return self._decoys.verifier(user, mechanism, shape if like is not None else None)
 
     def identity(self, user: str) -> Authenticated | None:

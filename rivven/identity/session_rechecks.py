@@ -98,5 +98,5 @@ class SessionsFollowMetadata:
             return
         for why in self._told:
             _log.info("%s: %d sessions ended", why, self._ended)
-        if self._wanted:  # a commit came meanwhile, maybe about sessions that were asked already
+        if self._wanted:  # a new commit may affect sessions that were already checked
             self._begin()

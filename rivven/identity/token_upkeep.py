@@ -103,7 +103,7 @@ class ApiTokens:
         self._changed_at[token.token_id] = counted_from_now(self._clock)
         for end in self._ends_of(token):
             heapq.heappush(self._ends, end)
-        if len(self._ends) > 4 * len(self._tokens) + 1_000:  # renewed again and again: forget old ends
+        if len(self._ends) > 4 * len(self._tokens) + 1_000:  # drop expiries left by renewals
             changed = [token for token in self._tokens if token.token_id in self._changed_at]
             self._changed_at = {token.token_id: self._changed_at[token.token_id] for token in changed}
             self._ends = [end for token in changed for end in self._ends_of(token)]

@@ -234,7 +234,7 @@ class PasswordVerifications:
                 self._finish(dropped, None)
             self._serve()
         outcome = await self._wait(attempt)
-        if outcome is None and joined:  # it waited in the line of another address; this one has its own
+        if outcome is None and joined:  # it was queued under another address; use our own queue
             return await self._outcome(user, password, peer, identity, verifier)
         return outcome
 
@@ -244,7 +244,7 @@ class PasswordVerifications:
             return await asyncio.shield(attempt.outcome)
         finally:
             attempt.logins -= 1
-            if not attempt.logins and not attempt.outcome.done():  # the peers have gone: so has the need
+            if not attempt.logins and not attempt.outcome.done():  # all waiting peers have disconnected
                 self._lanes.remove(attempt)
 
     def _serve(self) -> None:
@@ -265,7 +265,7 @@ class PasswordVerifications:
         if done.cancelled():
             self._finish(attempt, None)
             return
-        failed = done.exception() is not None  # no memory for Argon2id: nobody gets in by that
+        failed = done.exception() is not None  # the login fails if Argon2id runs out of memory
         right = not failed and done.result()
         if right:
             self._right[attempt.digest] = self._clock.monotonic()
@@ -289,7 +289,7 @@ class PasswordVerifications:
 
 
 def _plausible(text: str, characters_max: int) -> bool:
-    if len(text) > characters_max or "\0" in text:  # HMAC takes a key with zeros behind it for the same key
+    if len(text) > characters_max or "\0" in text:  # HMAC ignores trailing zeros in a key
         return False
     try:
         text.encode()

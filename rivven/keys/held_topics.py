@@ -292,7 +292,7 @@ class HeldTopics:
                 await self.store_ring(topic, ring, wanted, stored.created_ms)
             topic.failure = ""
             topic.lost = False
-            if topic.plain:  # it became so while the provider was asked
+            if topic.plain:  # it became plain during the call to the provider
                 await self.mark_only_sealed(topic, False)
 
     async def start_over(self, topic: HeldTopic) -> bool:
@@ -364,7 +364,7 @@ class HeldTopics:
     async def _allow_plain(self, topic: HeldTopic) -> None:
         async with topic.lock:
             if topic.plain and not topic.gone:
-                with suppress(KeyProviderError):  # which settling it meets again, and notes
+                with suppress(KeyProviderError):  # settling the topic meets this error again and records it
                     await self.mark_only_sealed(topic, False)
 
     async def _look_at_the_disk(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
@@ -386,7 +386,7 @@ class HeldTopics:
             except OSError as error:
                 raise ProviderUnavailable(f"{error.filename}: {error.strerror}") from None
 
-        with ExitStack() as while_looking:  # a segment begun behind the look would not be seen
+        with ExitStack() as while_looking:  # a segment started during the scan would be missed
             for topic in without:
                 while_looking.enter_context(topic.plain_held_back())
             traces = await self.run(job)

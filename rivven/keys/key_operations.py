@@ -117,7 +117,7 @@ class KeyOperations:
     async def _issued(self) -> None:
         """Update the metrics after a certificate was issued."""
         await self._uses.count()
-        self._tasks.spawn(self.completion.look(), "completion of erasures")  # whoever shreds need not wait
+        self._tasks.spawn(self.completion.look(), "completion of erasures")  # shredding need not wait
 
     # -- looking ---------------------------------------------------------------------------------------------
 
@@ -174,7 +174,7 @@ class KeyOperations:
         if not self._metadata.topic_config(found).encryption_enabled:
             raise KeyOperationRefused(f"{topic} is not encrypted: set its encryption.enabled to true first")
         with self._alone("the start of a re-encryption"):
-            await self._note_plain(found)  # there may be new ones since it was asked for first
+            await self._note_plain(found)  # there may be new ones since the first request
             if found.topic_id not in self._topic_keys.rewriting():
                 await self._topic_keys.renew(found.topic_id)
             progress = await self._reencryptor.request(found.topic_id)
@@ -274,7 +274,7 @@ class KeyOperations:
         self._busy = what
         try:
             yield
-        except (KeyRefused, KeyGone) as error:  # trying again is in vain, so it is the request that is wrong
+        except (KeyRefused, KeyGone) as error:  # a retry cannot help, so report a bad request
             raise KeyOperationRefused(str(error)) from None
         finally:
             self._busy = ""

@@ -296,7 +296,7 @@ class TopicKeys:
             if topic.wanted is None or topic.stored is None or topic.gone or topic.frozen:
                 return False
             await self._held.mark_only_sealed(topic, True)
-        if topic.plain:  # it became so while the mark was written, which who said so did not see
+        if topic.plain:  # it became plain while the mark was being written
             await self._held.settle([topic])
         return not topic.plain
 

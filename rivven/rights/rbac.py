@@ -51,7 +51,7 @@ class RbacAuthorizer:
         """The subject's roles as they are now."""
         book = self.book
         version = self._roles.version
-        if version != self._roles_version:  # rules of roles never change without it
+        if version != self._roles_version:  # role rules change only with this version
             self._roles_version = version
             book.refresh()
             book.forget()

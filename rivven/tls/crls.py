@@ -123,7 +123,7 @@ def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence
     for authority in authorities:
         had = {old.point: old.issuer for old in before if old.is_of(authority)}
         has = {crl.point for crl in crls if crl.is_of(authority)}
-        if len(has) < len(had):  # a point may have moved
+        if len(has) < len(had):  # a distribution point may have moved
             lost = "no list" if not has else f"{len(has)} instead of {len(had)} lists"
             issuer = next(iter(had.values()))
             raise UnusableCrl(f"has {lost} of {issuer} any more, which is still in ca_path")

@@ -168,7 +168,7 @@ def outgoing_authorities(config: Config) -> dict[str, Path]:
     if oidc.issuers_file is not None:
         try:
             issuers = read_issuers(oidc.issuers_file)
-        except ConfigError:  # told by whoever follows the file
+        except ConfigError:  # the file's watcher reports it
             issuers = []
         for number, issuer in enumerate(issuers):
             found[f"auth.oidc.issuers_file[{number}].ca_path"] = issuer.ca_path

@@ -95,7 +95,7 @@ class TlsSection:
             return Reload(before, (), tuple(reading.problems))
         try:
             context = context_of(self.settings, reading.files)
-        except TlsConfigError as error:  # each pair was sound; together they are not
+        except TlsConfigError as error:  # each pair is valid alone, but they conflict
             return Reload(before, (), (*reading.problems, str(error)))
         return Reload(InForce(reading.files, context, trust), tuple(reading.changed), tuple(reading.problems))
 

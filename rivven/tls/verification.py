@@ -248,7 +248,7 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[Finding]
         ]
         check_signatures(lists, authorities)
     except TlsConfigError as error:
-        if str(error).startswith(key):  # the bundle has had its finding
+        if str(error).startswith(key):  # this was already reported for the bundle
             yield Finding(key, path, PROBLEM, str(error).removeprefix(f"{key}: ").removeprefix(f"{path}: "))
         return
     except (ValueError, x509.InvalidVersion) as error:
