@@ -1,9 +1,8 @@
-"""One partition as the API layer sees it: the log, its high watermark, who waits for it, and append order.
+"""One partition as the API layer sees it: the log, its high watermark, its waiters, and append order.
 
 The high watermark follows a rule that is handed in, and the partition hands it on to the log. It never moves
-back while the log is online.
-`min.insync.replicas` asks for no more replicas than are assigned (not: than are alive), so the only one is
-enough.
+back while the log is online. `min.insync.replicas` is capped at the number of assigned replicas (not of live
+ones), so a single replica is enough.
 """
 
 from __future__ import annotations
@@ -76,7 +75,7 @@ class Partition:
         log.high_watermark = lambda: self.high_watermark
         self.deleted = False
         self.offline_listener: Callable[[], None] | None = None
-        """Called once when the log goes offline: what was said of this partition is stale."""
+        """Called once when the log goes offline, which makes earlier answers about it stale."""
         self._commit_waiters: CommitWaiters | None = None
         self._fetch_waiters: set[FetchWaiter] | None = None
         self._slots: deque[AppendSlot] | None = None
@@ -105,7 +104,7 @@ class Partition:
     def check_online(self) -> None:
         """Raises UNKNOWN_TOPIC_OR_PARTITION after deletion, KAFKA_STORAGE_ERROR while offline.
 
-        A log is opened at its first use: that it cannot be is told here, about this partition alone.
+        A log is opened at its first use. A failure to open it is raised here, for this partition only.
         """
         if self.deleted:
             raise PartitionDeleted()
@@ -165,7 +164,7 @@ class Partition:
                 self._fetch_waiters = None
 
     def retire(self) -> None:
-        """The topic was deleted: answer everyone and refuse what comes later."""
+        """Answer all waiters and refuse later requests, because the topic was deleted."""
         self.deleted = True
         self.log.progress_listener = None
         self.log.failure_listener = None

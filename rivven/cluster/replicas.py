@@ -26,7 +26,7 @@ LOADS_PER_TURN = 64
 
 
 class TopicView(Protocol):
-    """What of a topic's metadata is needed here."""
+    """The part of a topic's metadata that is needed here."""
 
     @property
     def name(self) -> str: ...
@@ -43,14 +43,14 @@ class TopicView(Protocol):
 
 
 class ImageView(Protocol):
-    """What of the metadata image is needed here."""
+    """The part of the metadata image that is needed here."""
 
     @property
     def topics(self) -> Mapping[str, TopicView]: ...
 
 
 class TopicKeys(SegmentKeys, Protocol):
-    """What of the keys is needed here, beside what the log needs of them."""
+    """The key operations that are needed here, in addition to those that the log needs."""
 
     async def forget(self, topic_id: UUID) -> None:
         """Destroy the keys of a deleted topic. Raises RivvenError."""
@@ -149,7 +149,7 @@ class Replicas:
         return known is not None and (known.topic_id, known.version) == (topic.topic_id, topic.version)
 
     async def _prepare(self, topics: Iterable[TopicView]) -> None:
-        """Have the keys of topics at hand; outside the lock, as a provider may take its time."""
+        """Load the keys of topics. This runs outside the lock, because a provider may be slow."""
         if self._keys is None:
             return
         wanted: dict[UUID, str | None] = {}
@@ -175,7 +175,7 @@ class Replicas:
         if hosted is None:
             hosted = _HostedTopic(topic)
         if hosted.version > topic.version:
-            return  # somebody with a newer view was faster: keys are waited for outside the lock
+            return  # a newer image was applied while this call waited for keys outside the lock
         config = running_config(topic.configs, self._defaults)
         if hosted.partitions and hosted.version != topic.version:
             self._configure(hosted, config)

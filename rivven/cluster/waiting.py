@@ -1,4 +1,4 @@
-"""Those who wait for a partition's high watermark: acknowledgements by offset, fetches by bytes.
+"""Waiters on a partition's high watermark. Acknowledgements wait for an offset, and fetches for bytes.
 
 Callbacks run on the event loop, in the round in which the log reported progress; they must not block.
 """
@@ -57,7 +57,7 @@ class CommitWaiters:
 class FetchWaiter:
     """One parked fetch. Registered with its partitions BEFORE they are read, so no progress is missed.
 
-    `moved` collects the partitions that progressed since it was last taken: only those need another look.
+    `moved` collects the partitions that progressed since it was last taken. Only those are read again.
     """
 
     __slots__ = ("_future", "_loop", "_moved")

@@ -1,8 +1,8 @@
-"""The words of permissions: actions such as produce and consume as Kafka's operations, resources as
-patterns, and the roles every broker knows.
+"""The vocabulary of permissions. It maps actions such as produce and consume to Kafka's operations and
+resources to patterns, and it defines the built-in roles.
 
-The one table the roles file, dynamic roles, token scopes and the command line share. Pure: text in, values
-out. Everything that cannot be read raises `WordError` with a sentence for whoever wrote it.
+The roles file, dynamic roles, token scopes and the command line all share this table. The functions are pure.
+Invalid text raises `WordError` with one sentence for its author.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ ACTIONS: Mapping[str, Mapping[str, tuple[Operation, ...]]] = {
 describe, alter-configs implies describe-configs."""
 
 MEMBER_TYPES: Mapping[str, str] = {"user": "User", "group": "Group"}
-"""Who can be given a role: how it is written -> the type of the principal."""
+"""Maps each kind of role member, as it is written, to its principal type."""
 
 NAME_LENGTH_MAX = 1_024
 """Characters of a resource's or member's name; longer ones name nothing that exists."""
@@ -172,7 +172,7 @@ def parse_resource(text: str, pattern: str | None = None) -> list[Pattern]:
 
 
 def grants_of(permit: Permit) -> list[Grant]:
-    """What a permission grants, without repetition. On ``*`` an action means every type it is for."""
+    """What a permission grants, without repetition. On ``*`` an action means all types it applies to."""
     if not permit.actions:
         raise WordError(f"The permission on {permit.resource!r} names no action.")
     if len(permit.actions) > ACTIONS_MAX:
@@ -198,7 +198,7 @@ def parse_member(text: str) -> str:
 
 
 def check_role_name(name: str) -> str:
-    """The name, if a role can be called so: letters, digits, ``.``, ``_`` and ``-``, at most 100."""
+    """Return the name if it is valid for a role: at most 100 letters, digits, ``.``, ``_`` and ``-``."""
     if not 0 < len(name) <= 100 or not all(c.isascii() and (c.isalnum() or c in "._-") for c in name):
         raise WordError(f"A role's name is up to 100 letters, digits, '.', '_' and '-', not {name[:120]!r}.")
     return name
@@ -235,7 +235,7 @@ def _every(kind: ResourceType) -> str:
 def _name_pattern(name: str, pattern: str | None) -> tuple[str, PatternType]:
     if name == WILDCARD:
         if pattern == "prefixed":
-            # Kafka accepts it and it matches only names that begin with a star: never what was meant.
+            # Kafka accepts this, but it matches only names that begin with a star, which nobody intends.
             raise WordError("A prefix * matches nothing; leave --pattern away to mean every name.")
         return WILDCARD, PatternType.LITERAL
     if pattern is not None:

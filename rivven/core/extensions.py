@@ -1,4 +1,4 @@
-"""Finds an implementation of a seam by the name a configuration uses: built-in rows first, then entry points.
+"""Finds an implementation by its configured name, first among the built-in ones and then in entry points.
 
 A name that is built in cannot be taken over by an installed package. Failures are raised at start-up, in one
 line that says what to install or which names exist. It must not be used while serving requests.
@@ -25,9 +25,9 @@ PACKAGES: Final = {
 
 
 def how_to_install(extra: str) -> str:
-    """The command that brings the packages of an extra to the Python that runs now.
+    """The command that installs the packages of an extra into the running Python.
 
-    By their own names: what an index has under the name of this project need not be this project.
+    It names the packages themselves, because an index may hold something else under this project's name.
     """
     return f"{shlex.quote(sys.executable)} -m pip install {' '.join(PACKAGES[extra])}"
 
@@ -37,7 +37,7 @@ class UnknownExtension(Exception):
 
 
 class Extensions:
-    """The implementations of one seam.
+    """The implementations of one extension point.
 
     `built_in` maps a name to ``module:attribute``; `extras` maps a name to the extra of the distribution that
     brings its optional packages; other names are looked up in the entry point group `group`.

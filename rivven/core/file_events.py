@@ -40,7 +40,7 @@ _log = logging.getLogger("rivven.files")
 class FileEvents:
     """Events of directories for any number of listeners, by one thread and one instance of inotify.
 
-    The thread lives while anybody listens. Where events cannot be had, whoever listens is not `told`.
+    The thread runs while there is a listener. If events are unavailable, `told` is False.
     """
 
     def __init__(self, start_s: float = START_S, retry_s: float = RETRY_S, pause_s: float = PAUSE_S) -> None:
@@ -158,7 +158,7 @@ class FileEvents:
             self.wake_all()
 
     def _tell(self, places: set[str] | None) -> None:
-        """Wake who listens to one of these directories; None wakes all."""
+        """Wake the listeners of these directories, or all listeners for None."""
         with self._lock:
             listeners = list(self._listeners)
         for listener in listeners:
@@ -172,7 +172,7 @@ class FileEvents:
 
 
 class Listener:
-    """What one watcher hears; belongs to the loop that made it."""
+    """Receives the events for one watcher. It belongs to the loop that made it."""
 
     def __init__(self, events: FileEvents) -> None:
         self._events = events
@@ -187,25 +187,25 @@ class Listener:
         self.listen(frozenset())
 
     def listen(self, directories: frozenset[Directory]) -> None:
-        """From now on hear of these, and of no others."""
+        """From now on, receive events for exactly these directories."""
         if directories != self.directories:
             self.directories = directories
             self._events.listen(self)
 
     @property
     def told(self) -> bool:
-        """Whether silence means that nothing has changed."""
+        """Whether events are working, so that no event means no change."""
         return self._events.told(self.directories)
 
     async def heard(self, timeout_s: float) -> None:
-        """Wait until something may have changed since the last call, or for so long."""
+        """Wait until something may have changed since the last call, or until the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._heard.wait()
         self._heard.clear()
 
     def wake(self) -> None:
-        """Something may have changed; from any thread."""
+        """Signal that something may have changed. Any thread may call."""
         with contextlib.suppress(RuntimeError):  # its loop is closed
             self._loop.call_soon_threadsafe(self._heard.set)
 

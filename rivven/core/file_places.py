@@ -19,7 +19,7 @@ MOUNTS = Path("/proc/self/mountinfo")
 """proc(5). Reading it touches none of the mounts that it lists."""
 
 MOUNTS_BYTES_MAX = 4 << 20
-"""Some 25,000 mounts; where there are more, nothing is known of any."""
+"""Enough for about 25,000 mounts. With more, all mounts count as unknown."""
 
 LINKS_MAX = 40
 """Links followed for one name, as many as Linux follows."""
@@ -27,8 +27,8 @@ LINKS_MAX = 40
 TELLING = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "overlay", "ramfs", "tmpfs", "xfs", "zfs"}
 )
-"""File systems that nobody changes but this machine's kernel, which tells of it, and which answer at once.
-Network file systems and those of user space (nfs, cifs, 9p, virtiofs, fuse) do neither."""
+"""File systems that answer at once and that only the local kernel changes, so that it reports every change.
+Network and user-space file systems (nfs, cifs, 9p, virtiofs, fuse) do neither."""
 
 
 class Directory(NamedTuple):
@@ -40,14 +40,14 @@ class Directory(NamedTuple):
 
 
 class Places(Struct, frozen=True):
-    """`directories` in which changes of the files show, and whether all of them do (`telling`)."""
+    """The `directories` to watch, and whether their events report every change of the files (`telling`)."""
 
     directories: frozenset[Directory]
     telling: bool
 
 
 def places_of(paths: Iterable[Path]) -> Places:
-    """Where changes of `paths` show, as of now; may take as long as the file system likes."""
+    """Find the directories that now report changes of `paths`. This may block indefinitely."""
     try:
         finder = _Finder(_mounts())
         for path in paths:
@@ -60,7 +60,7 @@ def places_of(paths: Iterable[Path]) -> Places:
 class _Finder:
     def __init__(self, mounts: dict[str, str]) -> None:
         self._mounts = mounts
-        self._real: dict[str, str] = {}  # of directories, since files lie together
+        self._real: dict[str, str] = {}  # cached by directory, since files often share one
         self.directories: dict[str, Directory] = {}
         self.telling = True
 
@@ -74,15 +74,15 @@ class _Finder:
         try:
             status = os.stat(file)
         except FileNotFoundError:
-            return  # its directory will tell of it
+            return  # its directory will report the change
         if stat.S_ISDIR(status.st_mode):
             self._note(file)
             return
-        # Written through another name, or mounted over this one, the file changes without its directory.
+        # A file with another hard link, or a mounted file, can change without a directory event.
         self.telling &= status.st_nlink == 1 and file not in self._mounts
 
     def _follow(self, start: str, path: str) -> str:
-        """Where `path` leads from `start`, without links; what holds a link is noted."""
+        """Resolve `path` from `start`, and record each directory that holds a link."""
         here, parts, links = start, path.split("/")[::-1], 0
         while parts:
             part = parts.pop()
@@ -107,7 +107,7 @@ class _Finder:
         if path in self.directories:
             return
         status = os.stat(path)
-        path.encode()  # a name that is no text cannot be asked for, which is a ValueError
+        path.encode()  # raises ValueError for a name that is not text and cannot be watched
         if not os.access(path, os.R_OK, effective_ids=True):
             raise OSError("the directory cannot be read")
         self.directories[path] = Directory(path, status.st_dev, status.st_ino)
@@ -122,7 +122,7 @@ class _Finder:
 
 
 def _target(path: str) -> str | None:
-    """What a link says; None for anything else, and for what is not there."""
+    """The target of a link, or None if the path is missing or not a link."""
     try:
         return os.readlink(path)
     except FileNotFoundError:
@@ -134,7 +134,7 @@ def _target(path: str) -> str | None:
 
 
 def _mounts() -> dict[str, str]:
-    """The kind of file system by mount point; of several at one point the last, which covers the others."""
+    """Map mount points to file system types. Of several mounts at one point, the last hides the others."""
     with MOUNTS.open("rb") as file:
         content = file.read(MOUNTS_BYTES_MAX + 1)
     if len(content) > MOUNTS_BYTES_MAX:

@@ -1,7 +1,7 @@
-"""A file that people edit while the broker runs, of which the last good content counts.
+"""A file that people edit while the broker runs. Its last valid content stays in effect.
 
-What is made of the content is its owner's business; this reads it, refuses what is not finished, and shows in
-a metric whether what is on the disk is in force.
+The owner interprets the content. This module reads it, refuses incomplete files, and shows in a metric
+whether the content on the disk is in effect.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from rivven.telemetry import Metrics
 
 
 class FollowedFile:
-    """`key` is the setting that names the file, `none` what one writes there to mean nothing."""
+    """`key` is the setting that names the file. `none` is the content that means no entries."""
 
     def __init__(self, key: str, path: Path, bytes_max: int, none: str, metrics: Metrics) -> None:
         self.path = path
@@ -24,7 +24,7 @@ class FollowedFile:
         self._good = b""
 
     def read(self) -> bytes:
-        """What is there now. Raises OSError, or ValueError with a reason that follows the file's name."""
+        """Read the file. Raises OSError, or ValueError with a reason that follows the file's name."""
         with self.path.open("rb") as file:
             content = file.read(self._bytes_max + 1)
         if len(content) > self._bytes_max:
@@ -33,12 +33,12 @@ class FollowedFile:
         return content
 
     def taken(self, content: bytes) -> None:
-        """This content is in force."""
+        """Record that this content is in effect."""
         self._good = content
         self._metrics.followed_file(self._key, refused=False)
 
     def refused(self) -> None:
-        """What is there is not in force, the last good content is."""
+        """Record that the file was refused, so that the last valid content stays in effect."""
         self._metrics.followed_file(self._key, refused=True)
 
 

@@ -1,8 +1,8 @@
 """Files that only their owner may read: written whole or not at all, never readable by others in between.
 
 Order of a write: temporary file with mode 0600 in the same directory, content, fsync, rename, fsync of the
-directory. A crash leaves the old file or the new one (and perhaps a stray temporary file, replaced later).
-It must not be used for log data: that has its own seam with its own crash tests.
+directory. A crash leaves the old file or the new one (and perhaps a stray temporary file, replaced later). It
+must not be used for log data, which has its own interface with its own crash tests.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Long work on the event loop, a piece at a time: whoever loops over what a client sent takes `this_turn`,
-asks `over` in the loop and awaits `next` when it is.
+"""Splits long work on the event loop into time slices. Code that loops over a client's input gets
+`this_turn`, checks `over` in the loop, and awaits `next` when the slice is over.
 
-All long work of a broker together gets one piece in each turn of the loop, and those who wait are served by
-turns: a hundred connections of one client hold up the others no longer than one does. It must not know
-requests; short work never waits here.
+All long work of a broker shares one slice per loop iteration, and clients are served in rotation. A hundred
+connections of one client therefore delay others no more than one does. This module knows nothing of requests,
+and short work never waits here.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from contextvars import ContextVar
 from typing import Final, TypeVar
 
 TURN_SECONDS: Final = 0.002
-"""Of work between two looks at who else wants something; a small request takes a tenth of that."""
+"""The length of one time slice. A small request takes a tenth of that."""
 
 QUIET_SECONDS: Final = 1.0
-"""Without long work, after which the collector may look at everything again."""
+"""Full garbage collections resume after this time without long work."""
 
 NEVER: Final = 1 << 30
-"""As threshold of a generation of the garbage collector."""
+"""A threshold that a generation of the garbage collector never reaches."""
 
 T = TypeVar("T")
 
@@ -32,7 +32,7 @@ _CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
 
 
 class Scheduler:
-    """Who does the next piece; belongs to one event loop."""
+    """Decides which work gets the next time slice. It belongs to one event loop."""
 
     def __init__(self, seconds: float = TURN_SECONDS) -> None:
         self.seconds = seconds
@@ -41,13 +41,13 @@ class Scheduler:
         self._scheduled = False
 
     def begin(self, whose: Hashable = None) -> TimeSlice:
-        """Work that may become long, done for `whose`; `this_turn` is its first piece from now on."""
+        """Begin possibly long work for `whose`. From now on `this_turn` returns its first slice."""
         turn = TimeSlice(self, whose)
         _CURRENT.set(turn)
         return turn
 
     async def wait(self, whose: Hashable) -> None:
-        """Until it is the turn of this work."""
+        """Wait until this work gets its next slice."""
         loop = asyncio.get_running_loop()
         self._collector.wait(loop)
         future: asyncio.Future[None] = loop.create_future()
@@ -58,7 +58,7 @@ class Scheduler:
         await future
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Let one go on, the longest waiting of whoever had no turn for the longest time."""
+        """Resume the oldest waiting work of the client that has gone longest without a slice."""
         served = False
         while self._waiting and not served:
             whose = next(iter(self._waiting))
@@ -75,11 +75,11 @@ class Scheduler:
 
 
 class _PatientCollector:
-    """Keeps the garbage collector from its oldest generation while there is long work.
+    """Suspends garbage collection of the oldest generation while there is long work.
 
-    A request for 190,000 things is half a million objects, all of which go when it is answered. Looking for
-    cycles among them takes a quarter of a second in which nobody is served, and finds none. The young
-    generations are collected as ever, the old one as soon as there was no long work for a second.
+    A request for 190,000 items makes half a million objects, which are all freed with its answer. Searching
+    them for cycles blocks the loop for a quarter of a second and finds none. The young generations are
+    collected as usual, and the old one after a second without long work.
     """
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class _PatientCollector:
         self._asked = False
 
     def wait(self, loop: asyncio.AbstractEventLoop) -> None:
-        """There is long work."""
+        """Postpone full collections, because long work is running."""
         self._asked = True
         if self._threshold is None:
             self._threshold = gc.get_threshold()
@@ -104,13 +104,13 @@ class _PatientCollector:
 
 
 def this_turn() -> TimeSlice:
-    """The piece that runs in this context."""
+    """The time slice of the current context."""
     turn = _CURRENT.get()
     return turn if turn is not None else Scheduler().begin()
 
 
 class TimeSlice:
-    """The present piece of one long work."""
+    """The current slice of one long operation."""
 
     __slots__ = ("_began", "_busy_s", "_turns", "_until", "_whose", "pieces")
 
@@ -121,7 +121,7 @@ class TimeSlice:
         self._began = now = time.perf_counter()
         self._until = now + turns.seconds
         self.pieces = 1
-        """How many there were so far: 1 says that the work was short."""
+        """The number of slices so far. 1 means that the work was short."""
 
     @property
     def busy_s(self) -> float:
@@ -129,16 +129,16 @@ class TimeSlice:
         return self._busy_s + time.perf_counter() - self._began
 
     def over(self) -> bool:
-        """Whether others must have the loop now."""
+        """Whether the slice is used up, so that the work must yield."""
         return time.perf_counter() >= self._until
 
     def again(self) -> None:
-        """The work waited for something else, while the loop was not held up: a piece begins."""
+        """Begin a new slice after the work awaited something else and so left the loop free."""
         self._began = now = time.perf_counter()
         self._until = now + self._turns.seconds
 
     async def next(self) -> None:
-        """Let the others have the loop, and go on when it is this work's turn again."""
+        """Yield the loop to others, and continue in this work's next slice."""
         self._busy_s += time.perf_counter() - self._began
         try:
             await self._turns.wait(self._whose)
@@ -147,7 +147,7 @@ class TimeSlice:
         self.pieces += 1
 
     async def slices(self, items: Iterable[T], size: int = 500) -> AsyncIterator[list[T]]:
-        """The items by so many, for loops that do little with each."""
+        """Yield the items in chunks, for loops that do little with each."""
         left = iter(items)
         while some := list(itertools.islice(left, size)):
             yield some
@@ -155,7 +155,7 @@ class TimeSlice:
                 await self.next()
 
     async def through(self, steps: Generator[None, None, T]) -> T:
-        """Run a generator to its end, which yields wherever others may come in between."""
+        """Run a generator to its end. It yields at the points where other work may run."""
         while True:
             try:
                 next(steps)

@@ -1,7 +1,7 @@
-"""Tells a file that somebody is still writing, or that was cut short, from one that is meant. Pure.
+"""Detects a file that is still being written or was cut short. Pure.
 
-An editor, a copy or a full disk can leave the first part of a file in its place, and the first part of a list
-of names is a list too: taken over, it would end rights and lift bans that nobody meant to change.
+An editor, a copy or a full disk can leave only the first part of a file. Part of a list of names is still a
+valid list, so accepting it would remove rights and lift bans that nobody meant to change.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ _BLANK = re.compile(rb"(\xef\xbb\xbf|\xff\xfe|\xfe\xff)?[\s\0]*")  # first a byt
 
 
 class Unfinished(ValueError):
-    """Why the content of a file is not taken as meant, in words that follow the file's name."""
+    """The content of a file looks incomplete. The message is worded to follow the file's name."""
 
 
 def check_finished(content: bytes, before: bytes, to_mean_none: str) -> None:
-    """Refuse content that is empty, and the first part of what was there `before` up to within a line.
+    """Refuse content that is empty, or that is a prefix of `before` and ends in the middle of a line.
 
-    Cut at the end of a line it cannot be told from an editor's work. `to_mean_none` says what to write where
-    nothing is meant. Raises Unfinished.
+    A cut at the end of a line cannot be distinguished from an edit. `to_mean_none` says what to write for a
+    file without entries. Raises Unfinished.
     """
     if _BLANK.fullmatch(content):
         raise Unfinished(f"is empty; if that is meant, write {to_mean_none}")

@@ -30,17 +30,17 @@ SLOW_S = 2.0
 """The poll interval while events work. It finds a change whose event was lost."""
 
 SETTLE_S = 0.05
-"""A file that somebody writes in place is empty or half there for a moment, and half a deny-list is a list
-too: a change counts once the file has been the same for so long."""
+"""A change counts once the file has been stable for this time. A file that is written in place is briefly
+empty or partial, and half a deny-list is still a valid list."""
 
 SETTLE_LOOKS_MAX = 5
-"""Looks at a file that changes all the time before it is taken as it is."""
+"""After this many checks, a file that keeps changing is accepted as it is."""
 
 FILES_MAX = 10_000
 """Files of one watcher; a directory of policies larger than this is not what the setting was meant for."""
 
 FILE_BYTES_MAX = 64 << 20
-"""Larger files are known by size and times alone: hashing them would hold a thread for a second."""
+"""Larger files are compared by size and times alone: hashing them would hold a thread for a second."""
 
 HANGS_S = 5.0
 """A check that takes this long is logged, because no change is seen until it ends."""
@@ -55,13 +55,13 @@ _Calls = queue.SimpleQueue[Callable[[], None] | None]
 class WatchedFiles:
     """Calls `changed` after the content of the files that `paths()` lists has changed, or the list has.
 
-    `paths` is called at every look, so a directory's listing is followed. `changed` may be a coroutine
+    `paths` is called at every check, so a directory's listing is followed. `changed` may be a coroutine
     function; it is never called again before it has ended, and its failure is logged, not fatal. With
-    `reread_s` the content is compared so often however unchanged the files look from outside. `slow_s` is the
-    poll behind the events.
+    `reread_s` the content is compared at that interval even if the files seem unchanged. `slow_s` is the poll
+    interval while events work.
 
-    Files are looked at on a thread of the watcher's own (`paths` is called there too): a network file system
-    that hangs then holds up this watcher, and nobody else.
+    Files are checked on the watcher's own thread (`paths` is called there too): a network file system that
+    hangs then holds up this watcher, and nobody else.
     """
 
     def __init__(
@@ -88,12 +88,12 @@ class WatchedFiles:
         self._thread: threading.Thread | None = None
 
     def forget(self) -> None:
-        """Call `changed` at the next rereading (`reread_s`) though nothing has changed: what could not be
-        used may be usable later, as a certificate that begins tomorrow."""
+        """Call `changed` at the next reread (`reread_s`) even without a change. Refused content may become
+        usable later, such as a certificate that is valid from tomorrow."""
         self._digest = b""
 
     def mark(self) -> None:
-        """Take what is there now as known; called once, before the first load."""
+        """Record the current state of the files. This is called once, before the first load."""
         self._signatures = self._look()
         self._digest = self._read(self._signatures)
 
@@ -106,25 +106,25 @@ class WatchedFiles:
                 listener.listen(await self._off_the_loop(self._directories))
 
     async def _rest(self, listener: Listener) -> float:
-        """Wait until the next look is due; returns the seconds."""
+        """Wait until the next check is due; returns the seconds."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         if listener.told:
             await listener.heard(max(0.0, min(self._slow_s, self._reread_s - self._unread_s)))
-        # After quiet the first event is followed at once; however many come, there are no more looks than
-        # without events.
+        # After a quiet period the first event causes a check at once. Many events never cause more checks
+        # than polling would.
         if (rested_s := loop.time() - began) < self._interval_s:
             await asyncio.sleep(self._interval_s - rested_s)
         return loop.time() - began
 
     def _directories(self) -> frozenset[Directory]:
-        """Where every change of what was looked at would be told of; none if any would not."""
+        """The directories whose events cover all checked files, or none if a change could be missed."""
         places = places_of(self._signatures)
         return places.directories if places.telling else frozenset()
 
     async def look_once(self, rested_s: float | None = None) -> bool:
-        """One look, so long after the one before it (as a rule `interval_s`); returns whether `changed` was
-        called."""
+        """Check once, given the time since the last check (usually `interval_s`). Return whether `changed`
+        was called."""
         self._unread_s += self._interval_s if rested_s is None else rested_s
         signatures = await self._off_the_loop(self._look)
         if signatures == self._signatures and not self._reread_due():
@@ -132,7 +132,7 @@ class WatchedFiles:
         if signatures != self._signatures:
             signatures = await self._settled(signatures)
         digest = await self._off_the_loop(lambda: self._read(signatures))
-        # Marked as known only as they were before reading: a write in between is seen by the next look.
+        # Record the state from before the read, so that the next check notices a write in between.
         self._signatures = signatures
         if digest == self._digest:
             return False
@@ -162,9 +162,9 @@ class WatchedFiles:
         return signatures
 
     async def _off_the_loop(self, look: Callable[[], _Result]) -> _Result:
-        """What `look` returns, from this watcher's own thread."""
+        """Run `look` on this watcher's own thread and return its result."""
         if self._thread is None:
-            # A daemon, since one that hangs must not hold up the broker's end.
+            # A daemon thread, so that it cannot block the broker's shutdown if it hangs.
             self._thread = threading.Thread(
                 target=_serve, args=(self._calls,), name=f"files-{self._name}", daemon=True
             )
@@ -203,7 +203,7 @@ class WatchedFiles:
                 digest.update(repr(signature).encode())
                 continue
             try:
-                # A pipe would hold this thread until somebody writes to it, and with it the broker's end.
+                # Reading a pipe would block this thread, and the shutdown, until somebody writes to it.
                 content = path.read_bytes() if path.is_file() else None
             except OSError:
                 content = None

@@ -1,4 +1,4 @@
-"""What a group machine can be asked, and what it answers. Declarations only.
+"""The commands and replies of a group machine. Declarations only.
 
 Texts and bytes come from clients; the machine checks them. `fresh_id` is entropy from outside: a suffix no
 member ever had. Answers carry error codes of the Kafka protocol; a refusal is a value here, not an
@@ -56,7 +56,7 @@ class JoinReply(Struct, frozen=True):
 
 
 class SyncGroup(Struct, frozen=True):
-    """A member asks for its assignment; the leader brings everybody's. Held until the leader's has come."""
+    """A member asks for its assignment. It is held until the leader's request brings all assignments."""
 
     group_id: str
     generation: int
@@ -159,13 +159,13 @@ class GroupListing(NamedTuple):
 
 
 class ExpireOffsets(Struct, frozen=True):
-    """Remove what nobody used for the retention time in these groups; answered with how many offsets went."""
+    """Remove these groups' offsets that were unused for the retention time; answered with their number."""
 
     group_ids: tuple[str, ...]
 
 
 class ForgetTopics(Struct, frozen=True):
-    """These topics are gone: remove their offsets, at most `limit` of them; answered with how many went."""
+    """Remove at most `limit` offsets of these deleted topics; answered with the number removed."""
 
     topics: frozenset[str]
     limit: int

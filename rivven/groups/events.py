@@ -14,7 +14,7 @@ from rivven.groups.group import Group, GroupStored
 
 
 class CommittedOffset(NamedTuple):
-    """Where a group stands in one partition. `expire_ms` is set only by old clients that chose it."""
+    """A group's position in one partition. `expire_ms` is set only by old clients that chose it."""
 
     offset: int
     leader_epoch: int
@@ -62,7 +62,7 @@ class GroupRested(Struct, frozen=True):
 
 
 class SessionRenewed(Struct, frozen=True):
-    """Volatile: a member was heard of. Without effect on one that waits for an answer."""
+    """Volatile: a member showed that it is alive. This does not affect one that waits for an answer."""
 
     group_id: str
     member_id: str
@@ -70,7 +70,7 @@ class SessionRenewed(Struct, frozen=True):
 
 
 class DeadlineSeen(Struct, frozen=True):
-    """Volatile: the group was looked at and has nothing due before its next deadline."""
+    """Volatile: the group was checked and has nothing due before its next deadline."""
 
     group_id: str
 

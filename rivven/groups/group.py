@@ -13,7 +13,7 @@ from enum import StrEnum
 from msgspec import Struct
 
 Protocols = tuple[tuple[str, bytes], ...]
-"""(assignor name, metadata) in the member's order of preference; metadata is never looked into here."""
+"""(assignor name, metadata) in the member's order of preference; metadata is never parsed here."""
 
 
 class GroupState(StrEnum):
@@ -27,7 +27,7 @@ class GroupState(StrEnum):
 
 
 class StoredMember(Struct, frozen=True):
-    """A member as it is kept on disk: of its assignors only the chosen one's metadata."""
+    """A member as it is stored on disk, with the metadata of the chosen assignor only."""
 
     member_id: str
     instance_id: str | None
@@ -98,7 +98,7 @@ class Group:
     unsynced: set[str] = field(default_factory=set)
     """Members that have not sent SyncGroup in the present generation."""
     deadlines: dict[str, int] = field(default_factory=dict)
-    """Member id -> when its session ends."""
+    """Member id -> when its session expires."""
     join_deadline: int | None = None
     sync_deadline: int | None = None
     initial_delay_left_ms: int | None = None
@@ -156,7 +156,7 @@ class Group:
 
     @property
     def all_joined(self) -> bool:
-        """Whether every member waits for the new generation and nobody is still on the way."""
+        """Whether every member waits for the new generation and no join is pending."""
         return not self.pending and len(self.joining) == len(self.members)
 
     @property
@@ -180,7 +180,7 @@ class Group:
             self.leader = member.member_id
 
     def drop(self, member_id: str) -> Member:
-        """Remove a member whose tickets have been answered. The next member leads if it did."""
+        """Remove a member whose tickets have been answered. If it was the leader, the next member leads."""
         member = self.members.pop(member_id)
         self._discount(member)
         if member.instance_id is not None and self.statics.get(member.instance_id) == member_id:
@@ -213,7 +213,7 @@ class Group:
 
 
 def restored(stored: GroupStored, now_ms: int) -> Group:
-    """The group as it stands after a restart: Stable or Empty, every member with a full session before it."""
+    """The group after a restart. It is Stable or Empty, and every member begins a full session."""
     group = Group(
         group_id=stored.group_id,
         state=GroupState.STABLE if stored.members else GroupState.EMPTY,

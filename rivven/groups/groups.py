@@ -58,13 +58,13 @@ GROUPS_PER_WAKE = 64
 goes on. A thousand groups losing their sessions at once must not stall everybody else."""
 
 INT64_MAX = (1 << 63) - 1
-"""A client may ask to keep an offset for as long as an int64 of milliseconds; the sum must stay one."""
+"""A client may ask for any int64 of milliseconds as retention. The expiry must still fit an int64."""
 
 _NO_OFFSETS: OffsetTable = {}
 
 
 class GroupMachine:
-    """See the module text. `decide` never changes it, `apply` does nothing else."""
+    """`decide` never changes the state, and `apply` only changes the state."""
 
     def __init__(self, settings: GroupSettings) -> None:
         self._settings = settings

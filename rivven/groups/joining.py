@@ -16,7 +16,7 @@ from rivven.groups.transition import Transition
 
 
 def check(command: JoinGroup, group: Group | None, settings: GroupSettings) -> ErrorCode:
-    """What can be said without touching the group (None: there is none); NONE lets the join go on."""
+    """The checks that do not change the group, which is None if it is missing. NONE allows the join."""
     if not command.group_id or not name_fits(command.group_id):
         return ErrorCode.INVALID_GROUP_ID
     error = _check_sizes(command)
@@ -42,7 +42,7 @@ def check(command: JoinGroup, group: Group | None, settings: GroupSettings) -> E
 
 
 def _check_sizes(command: JoinGroup) -> ErrorCode:
-    """What would not fit into a record must never become a member: the whole group could not be stored."""
+    """Refuse a member that would not fit into a record, or the whole group could not be stored."""
     names = (command.client_id, command.client_host, command.instance_id, command.protocol_type)
     if not all(map(name_fits, names)) or not all(name_fits(name) for name, _ in command.protocols):
         return ErrorCode.INVALID_REQUEST
@@ -134,7 +134,7 @@ def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) 
     member = group.members[member_id]
     same = member.protocols == command.protocols
     if same and group.state is GroupState.COMPLETING:
-        # The answer to its join was lost on the way: once more.
+        # The member did not receive the answer to its join, so send it again.
         transition.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         group.unsynced.add(member_id)
         transition.renew_session(member_id)
@@ -171,5 +171,5 @@ def _member(command: JoinGroup, member_id: str) -> Member:
 
 
 def _rebalance_timeout(command: JoinGroup) -> int:
-    """v0 has none: the session's length, or a group of such members would never complete (KAFKA-8653)."""
+    """v0 has none, so use the session timeout, or its rebalances would never complete (KAFKA-8653)."""
     return command.rebalance_timeout_ms if command.rebalance_timeout_ms >= 0 else command.session_timeout_ms

@@ -1,8 +1,8 @@
 """A machine's journal in a partition of `__consumer_offsets`, through the ordinary partition log.
 
-Driver. One append is one record batch at most, and a batch is whole or absent, so an append is atomic.
-Appends of one turn of the event loop share a batch. It does not know what the records mean, and never
-compacts: the log's own compactor keeps the latest value per key, which is all that groups and offsets need.
+One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
+turn of the event loop share a batch. It does not know what the records mean, and never compacts: the log's
+own compactor keeps the latest value per key, which is all that groups and offsets need.
 
 When the log refuses a batch (disk full) everything appended before it first completes, everything appended
 after it fails with it, and then the journal is usable again. When a written batch cannot be committed it is
@@ -24,7 +24,7 @@ from rivven.records.batch import build_batch, crc_matches, iterate_batches, read
 from rivven.records.record import Record
 
 LOAD_BYTES = 1 << 20
-"""Read at a time while loading: a few milliseconds of parsing before other tasks get a turn."""
+"""Bytes per read while loading. Parsing them blocks other tasks for a few milliseconds."""
 
 BATCH_BYTES_MAX = 512 << 10
 """Appends share a batch up to here. Kafka tools read the topic with max.message.bytes of about 1 MiB; only
@@ -35,7 +35,7 @@ RECORD_OVERHEAD_BYTES = 32
 
 
 class PartitionStore(Protocol):
-    """What of a partition the journal needs; `replication.partition.Partition` is one."""
+    """The part of `cluster.partition.Partition` that the journal needs."""
 
     @property
     def log_start_offset(self) -> int: ...
@@ -91,7 +91,7 @@ class PartitionJournal(Journal):
         return False
 
     async def compact(self, records: Iterable[JournalRecord], index: int) -> None:
-        """Nothing: the log compacts the topic by key."""
+        """Do nothing, because the log compacts the topic by key."""
 
     async def load(self) -> AsyncIterator[JournalRecord]:
         """All committed records in order. Raises JournalCorrupt, or what reading the log raises."""
@@ -125,7 +125,7 @@ class PartitionJournal(Journal):
         return append.future
 
     async def close(self) -> None:
-        """Write what the caller did not wait for; the log itself is not ours to close."""
+        """Write the appends that the caller did not wait for. The log is closed by its owner."""
         self._write()
 
     async def _committed_up_to(self, last_offset: int) -> None:
@@ -182,7 +182,7 @@ class PartitionJournal(Journal):
             self._report_refused()
 
     def _report_refused(self) -> None:
-        """Fail what was refused, and what is appended before those who wait have heard of it."""
+        """Fail the refused appends, and all that are made before their callers learn of the failure."""
         error = self._refusal
         assert error is not None
         refused, self._refused = self._refused, []

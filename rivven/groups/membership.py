@@ -1,4 +1,4 @@
-"""SyncGroup, Heartbeat, LeaveGroup and the end of sessions.
+"""SyncGroup, Heartbeat, LeaveGroup and the expiry of sessions.
 
 Pure. `check_*` judge a command against the group as it is; the other functions take steps in a `Transition`.
 """
@@ -45,7 +45,7 @@ def _size(group: Group, command: SyncGroup) -> int:
 
 
 def sync(transition: Transition, command: SyncGroup, ticket: int | None) -> None:
-    """Hold the member's request until the leader's has come; the leader's answers all of them."""
+    """Hold the member's request until the leader's request arrives, which answers all of them."""
     group, member_id = transition.group, command.member_id
     group.unsynced.discard(member_id)
     if group.state is GroupState.STABLE:
@@ -61,7 +61,7 @@ def sync(transition: Transition, command: SyncGroup, ticket: int | None) -> None
 
 
 def _assign(transition: Transition, assignments: dict[str, bytes]) -> None:
-    """The generation has its assignments: durable first, the answers follow the commit."""
+    """Store the generation's assignments. The answers are sent after the commit."""
     group = transition.group
     for member_id, member in group.members.items():
         group.members[member_id] = replace(member, assignment=assignments.get(member_id, b""))
@@ -73,7 +73,7 @@ def _assign(transition: Transition, assignments: dict[str, bytes]) -> None:
 
 
 def heartbeat(command: Heartbeat, group: Group | None) -> ErrorCode:
-    """What a heartbeat is told. NONE and REBALANCE_IN_PROGRESS renew the session."""
+    """The error code for a heartbeat. NONE and REBALANCE_IN_PROGRESS renew the session."""
     if not command.group_id:
         return ErrorCode.INVALID_GROUP_ID
     if group is None:
@@ -87,7 +87,7 @@ def heartbeat(command: Heartbeat, group: Group | None) -> ErrorCode:
 
 
 def leave(transition: Transition, command: LeaveGroup) -> tuple[ErrorCode, ...]:
-    """Remove whom the command names, then rebalance once; an error for each that is not there."""
+    """Remove the named members, then rebalance once. Each unknown member gets an error."""
     members_before = len(transition.group.members)
     errors = tuple(
         _leave_one(transition, member_id, instance_id) for member_id, instance_id in command.members
@@ -112,7 +112,7 @@ def _leave_one(transition: Transition, member_id: str, instance_id: str | None) 
 
 
 def after_removal(transition: Transition, members_changed: bool) -> None:
-    """Fewer members: those who stay share the work anew. Fewer expected members: nobody waits for them."""
+    """Rebalance among the remaining members, and stop waiting for removed pending members."""
     if members_changed and transition.group.state in (GroupState.STABLE, GroupState.COMPLETING):
         rebalance.prepare(transition)
     else:

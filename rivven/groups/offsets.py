@@ -18,10 +18,10 @@ CONSUMER = "consumer"
 
 
 def check_commit(command: CommitOffsets, group: Group | None) -> ErrorCode:
-    """Whether this committer speaks for the group now; NONE lets the offsets be stored.
+    """Whether this committer may commit for the group now; NONE lets the offsets be stored.
 
-    Without generation, member and instance it is an administrator or a consumer that assigns itself:
-    welcome only while the group has no members.
+    Without generation, member and instance it is an administrator or a consumer that assigns itself, which is
+    accepted only while the group has no members.
     """
     if not name_fits(command.group_id):
         return ErrorCode.INVALID_GROUP_ID

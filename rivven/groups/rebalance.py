@@ -54,7 +54,7 @@ def complete_if_all_joined(transition: Transition) -> None:
 
 
 def join_deadline_passed(transition: Transition) -> None:
-    """The wait for joins is over, unless newcomers during the first wait earn it another slice."""
+    """End the wait for joins, unless new members during the initial delay extend it."""
     group = transition.group
     left = group.initial_delay_left_ms
     if left and group.newcomer:
@@ -67,7 +67,7 @@ def join_deadline_passed(transition: Transition) -> None:
 
 
 def sync_deadline_passed(transition: Transition) -> None:
-    """Members that joined the generation but never asked for their assignment go; the rest rebalances."""
+    """Remove the members that joined but never asked for their assignment, and rebalance the rest."""
     group = transition.group
     group.sync_deadline = None
     if not group.unsynced:
@@ -78,13 +78,13 @@ def sync_deadline_passed(transition: Transition) -> None:
 
 
 def complete(transition: Transition) -> None:
-    """Begin the next generation with who has joined; absent static members keep their place."""
+    """Begin the next generation with the joined members; absent static members keep their place."""
     group = transition.group
     for member_id in [*group.members]:
         if member_id not in group.joining and group.members[member_id].instance_id is None:
             transition.remove(member_id)
     if group.members and not _leader_has_joined(transition):
-        # Only absent static members are left: wait until they come back or their sessions end.
+        # Only absent static members are left: wait until they come back or their sessions expire.
         group.join_deadline = transition.now_ms + group.rebalance_timeout_ms()
         group.initial_delay_left_ms = None
         return
@@ -107,7 +107,7 @@ def complete(transition: Transition) -> None:
 
 
 def _leader_has_joined(transition: Transition) -> bool:
-    """Whether the leader has joined; one that has takes over from one that has not."""
+    """Whether the leader has joined. An absent leader is replaced by a member that has joined."""
     group = transition.group
     if group.leader not in group.joining:
         successor = next(iter(group.joining), None)

@@ -1,7 +1,7 @@
 """The group coordinator of this node: one machine, runner and journal per partition of `__consumer_offsets`.
 
-Driver. It finds the machine of a group, loads machines at start, and asks them from time to time to expire
-offsets. It decides nothing about groups. Errors that leave here are the ones clients of a coordinator know:
+It finds the machine of a group, loads machines at start, and asks them from time to time to expire offsets.
+It decides nothing about groups. It raises only errors that clients of a coordinator know:
 COORDINATOR_LOAD_IN_PROGRESS (14) while a shard loads, COORDINATOR_NOT_AVAILABLE (15) when it cannot be
 served.
 """
@@ -35,19 +35,18 @@ from rivven.machine.runner import Runner
 _log = logging.getLogger("rivven.coordinator")
 
 EXPIRE_OFFSETS_PER_TURN = 1_000
-"""Offsets looked at before the event loop gets a turn (about a millisecond). A group counts as one more."""
+"""Offsets checked before the event loop gets a turn (about a millisecond). A group counts as one more."""
 
 FORGET_OFFSETS_PER_TURN = 500
 """Offsets removed by one command when topics are deleted: each is a record to write (about 5 µs)."""
 
 
 RELOAD_SECONDS = 5.0
-"""Between attempts at shards that could not be read, each of which is one read where nothing has changed."""
+"""Interval between attempts to load unreadable shards. An attempt costs one read if nothing has changed."""
 
 WRITE_PAUSE_SECONDS = 1.0
-"""After the log refused a write (disk full), for how long commands that must write are refused at once.
-Each refusal makes the runner rebuild the deciding machine, which must not happen for every commit of every
-client."""
+"""How long writing commands are refused at once after the log refused a write (disk full). Each refusal makes
+the runner rebuild the deciding machine, which must not happen for every commit of every client."""
 
 _WRITERS = (CommitOffsets, DeleteOffsets, DeleteGroup)
 
@@ -74,7 +73,7 @@ class _Shard:
         self.failure: Exception | None = None
         """Why it could not be loaded."""
         self.writes_from = 0.0
-        """No command that must write before this moment (monotonic seconds)."""
+        """Commands that write are refused until this moment (monotonic seconds)."""
 
     def check(self) -> Runner[GroupMachine]:
         if self.failed:
@@ -87,8 +86,8 @@ class _Shard:
 class GroupCoordinator:
     """Belongs to the event loop.
 
-    `open_store(index)` gives the partition of a shard; `topic_exists` is asked once per topic after
-    loading, so that offsets of topics deleted in the last moment before a crash go.
+    `open_store(index)` gives the partition of a shard; `topic_exists` is asked once per topic after loading,
+    so that offsets of topics deleted just before a crash are removed.
     """
 
     def __init__(
@@ -123,12 +122,12 @@ class GroupCoordinator:
         self._tasks.spawn(self._expire_forever(), "expire committed offsets")
 
     async def wait_loaded(self) -> None:
-        """Until every shard has been loaded or has failed to."""
+        """Wait until every shard has loaded or failed."""
         if self._loaded is not None:
             await asyncio.shield(self._loaded)
 
     async def close(self) -> None:
-        """Answer who waits, make the rest durable. The background tasks are the owner's to cancel."""
+        """Answer waiting requests and make the rest durable. The owner cancels the background tasks."""
         for shard in self._shards:
             if shard.loaded:
                 shard.failed = True
@@ -151,7 +150,7 @@ class GroupCoordinator:
             shard.failure = error
 
     async def _load_again(self) -> None:
-        """Shards whose log could not be read then: the keys they are encrypted with may come later."""
+        """Retry the shards that could not be read, because their keys may become available later."""
         while True:
             left = {
                 index: shard
@@ -227,7 +226,7 @@ class GroupCoordinator:
             await self.expire()
 
     async def expire(self) -> int:
-        """Expire offsets and empty groups once, in all shards; returns how many offsets went."""
+        """Expire offsets and empty groups once, in all shards; returns the number of offsets removed."""
         count = 0
         for shard in self._shards:
             if not shard.loaded or shard.failed:

@@ -10,14 +10,14 @@ from msgspec import Struct
 MS_PER_MINUTE = 60_000
 
 NAME_BYTES_MAX = 32_000
-"""Of group ids, instance ids, client ids, assignors: their length is an int16 in the records, and a member
-id is an instance or client id with a suffix."""
+"""The limit for group ids, instance ids, client ids and assignors. Their length is an int16 in the records,
+and a member id is an instance or client id with a suffix."""
 
 MEMBER_BYTES_MAX = 1 << 20
-"""Of one member's metadata over all its assignors: kept in memory for as long as it is a member."""
+"""The limit for a member's metadata over all its assignors, which stays in memory while it is a member."""
 
 GROUP_BYTES_MAX = 16 << 20
-"""Of a group's metadata and assignments together: they are one record, written at once."""
+"""The limit for a group's metadata and assignments together, because they are written as one record."""
 
 
 def name_fits(name: str | None) -> bool:

@@ -22,7 +22,7 @@ given up after five minutes however long the rebalance takes (Kafka's value)."""
 
 
 class Transition:
-    """Begin with a group nobody else changes meanwhile; end with `events`, `volatile` and `replies`."""
+    """Takes a group that nothing else changes meanwhile, and yields `events`, `volatile` and `replies`."""
 
     __slots__ = ("events", "group", "now_ms", "replies", "settings")
 
@@ -56,7 +56,7 @@ class Transition:
     # -- sessions --------------------------------------------------------------------------------------------
 
     def renew_session(self, member_id: str) -> None:
-        """A full session from now."""
+        """Restart the member's session timeout."""
         self.group.deadlines[member_id] = self.now_ms + self.group.members[member_id].session_timeout_ms
 
     # -- answers to members ----------------------------------------------------------------------------------
@@ -85,7 +85,7 @@ class Transition:
         )
 
     def answer_sync(self, member_id: str, ticket: int | None) -> None:
-        """This member's assignment, and a full session."""
+        """Answer with this member's assignment and renew its session."""
         group = self.group
         self.answer(
             ticket,
@@ -106,7 +106,7 @@ class Transition:
     # -- membership ------------------------------------------------------------------------------------------
 
     def add(self, member: Member, protocol_type: str, ticket: int | None) -> None:
-        """A new member that waits for the next generation."""
+        """Add a new member that waits for the next generation."""
         group = self.group
         if not group.members:
             group.protocol_type = protocol_type
@@ -131,7 +131,7 @@ class Transition:
             group.deadlines.pop(member_id, None)
 
     def remove(self, member_id: str) -> None:
-        """A member goes; whatever it waits for is answered with UNKNOWN_MEMBER_ID."""
+        """Remove a member and answer its waiting requests with UNKNOWN_MEMBER_ID."""
         self.refuse_waiting(member_id, ErrorCode.UNKNOWN_MEMBER_ID)
         self.group.drop(member_id)
 

@@ -1,9 +1,9 @@
 """The background task that reads every log again, slowly, and compares it with its checksums.
 
-Consumers of plain segments get the bytes as they are on the disk; their clients may or may not check them.
-So what a disk changes by itself is looked for here: damage takes its partition offline and names file and
-position, as it does when a start finds it. A pass begins at any partition, since a broker that is
-restarted often might never come to the last ones. It must not decide what becomes of the damage.
+Consumers get plain segments exactly as stored, and their clients may not check them. This task therefore
+looks for silent corruption. As at start-up, damage takes the partition offline and is reported with file and
+position. A pass may begin at any partition, because a broker that restarts often might never reach the last
+ones. This module does not decide how damage is repaired.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from rivven.log.segment_kind import learn
 from rivven.log.threads import on_worker
 
 PART_BYTES = 8 << 20
-"""Checked by one job: a few milliseconds of a worker that compaction waits for as well."""
+"""Bytes checked by one job. They take a few milliseconds in the worker that compaction also uses."""
 PART_BYTES_MIN = 64 << 10
 FIRST_SECONDS = 30.0
-"""After a start, which has other things to read."""
+"""Delay before the first pass, because a starting broker has other things to read."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -41,7 +41,7 @@ class CheckingTotals:
 
 
 class LogChecker:
-    """Belongs to the event loop. `logs` is asked anew for each pass, `interval_seconds` apart."""
+    """Belongs to the event loop. `logs` is called for each pass; passes are `interval_seconds` apart."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class LogChecker:
         self.totals = CheckingTotals()
 
     async def run(self) -> None:
-        """Check for ever. Cancel to stop."""
+        """Check the logs until cancelled."""
         await self._pause(min(FIRST_SECONDS, self._interval))
         while True:
             started = self._clock.monotonic()
@@ -84,7 +84,7 @@ class LogChecker:
             return
         loaded = log.loaded
         if loaded is None:
-            # Nobody used it since the start, and this must not load it: ten thousand would fill the memory.
+            # The log is unused since the start. Do not load it: ten thousand logs would fill the memory.
             segments = await on_worker(log.context.threads, log.context.readers, partial(_segments_of, log))
             for segment in segments:
                 if log.loaded is None and await self._damage(log, segment, closed=True):
@@ -103,7 +103,7 @@ class LogChecker:
                 return
 
     async def _damage(self, log: PartitionLog, segment: Segment, *, closed: bool) -> str:
-        """What is wrong in a segment, with file and position; "" for nothing, and once it is gone."""
+        """Describe a segment's damage with file and position; "" if the segment is intact or deleted."""
         context = log.context
         end = segment.written_position
         if end and segment.sealed is UNREAD:
@@ -139,7 +139,7 @@ class LogChecker:
 
 
 def _segments_of(log: PartitionLog) -> list[Segment]:
-    """What is in the directory of a log that a clean shutdown left. On a thread. Raises OSError."""
+    """List the segments of a cleanly closed log. Runs on a thread. Raises OSError."""
     files, directory = log.context.files, log.path
     notes = partition_notes.load(files, directory) or partition_notes.PartitionNotes()
     segments = []

@@ -23,9 +23,8 @@ def check_batches(
     size: int,
     from_disk: bool,
 ) -> tuple[int, str]:
-    """Check about `size` bytes of batches, at least one, from `position` on: where the next part begins, or
-    where the damage is and what. `from_disk` has the disk asked, not the memory in front of it. Raises
-    OSError."""
+    """Check about `size` bytes of batches, at least one, from `position` on. Return where the next part
+    begins, or the position and kind of the damage. `from_disk` bypasses the page cache. Raises OSError."""
     file = files.open(path, "read")
     if from_disk:
         file.forget_cached(position)

@@ -2,7 +2,7 @@
 
 `log-checkpoint` is replaced as a whole, at most every CHECKPOINT_SECONDS unless somebody waits for it. It
 only limits how much a start must read, so a full disk leaves the old file and takes nothing offline. Log end,
-size and timestamp are believed only after a clean shutdown. Each partition has 64 bytes::
+size and timestamp are trusted only after a clean shutdown. Each partition has 64 bytes::
 
     topic id 16 | partition i32 | leader epoch i32 | log start i64 | recovery point i64 | log end i64 |
     size in bytes i64 | oldest segment's largest timestamp i64
@@ -120,7 +120,7 @@ def load_table(path: str, payload: bytes) -> CheckpointTable:
 
 
 CHECKPOINT_SECONDS = 10.0
-"""Between two checkpoints of a busy directory: what recovery scans at most is what ten seconds append."""
+"""Interval between checkpoints of a busy directory. Recovery scans at most ten seconds of appends."""
 
 Waiter = Callable[[StorageFailed | None], None]
 
@@ -161,7 +161,7 @@ class CheckpointKeeper:
         self._committer = committer
 
     def note(self, log: CheckpointedLog) -> None:
-        """The log has moved, so the next checkpoint tells where it stands now; not one that is deleted."""
+        """Put the log's new position into the next checkpoint, unless the log is deleted."""
         if log.deleted:
             return
         self._moved[log] = None
@@ -189,7 +189,7 @@ class CheckpointKeeper:
         await future
 
     def close(self) -> None:
-        """No more checkpoints by time."""
+        """Stop the periodic checkpoints."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -239,7 +239,7 @@ class CheckpointKeeper:
             self._no_space = error
 
     def _postpone(self, error: OSError) -> None:
-        """The disk is full: what should have been saved still has to be."""
+        """Keep the unsaved changes for a later checkpoint, because the disk is full."""
         _log.error("%s is not written and will be tried again: %s", self._path, error)
         self._changed = True
         again = [log for log, _ in self._saving]
@@ -276,9 +276,9 @@ ENDS_MAGIC = b"RVDE"
 ENDS_VERSION = 1
 
 SYNC_SECONDS = 1.0
-"""Between two syncs of the file: what a power failure leaves in doubt is what that time acknowledged."""
+"""Interval between syncs of the file. After a power failure it may lack the ends of that last interval."""
 UNKNOWN_END = -1
-"""The partition was there before this file: whatever batch is whole on the disk counts as durable."""
+"""The partition is older than this file, so every whole batch on the disk counts as durable."""
 
 _head = Struct(">4sH58x")
 _end_entry = Struct(">16siqq24x")
@@ -290,26 +290,26 @@ _FREE_END = bytes(END_ENTRY_BYTES)
 
 
 class Noted(NamedTuple):
-    """What is noted of a partition. `kept_bytes` are in files that recovery has put aside."""
+    """A partition's entry. `kept_bytes` is the size of the files that recovery has put aside."""
 
     durable_end: int
     kept_bytes: int
 
 
 class DurableEnds:
-    """Loop-owned, but for the jobs it hands out. A partition's entry has its place in the file for good."""
+    """Belongs to the event loop, except for the jobs it returns. An entry never moves within the file."""
 
     def __init__(self, file: File, path: str, image: bytearray) -> None:
         self._file = file
         self._path = path
         self._image = image
         self._slots: dict[bytes, int] = {}
-        """By the beginning of the entry: ten thousand UUIDs would take a start 50 ms."""
+        """Keyed by the entry's first bytes, as building ten thousand UUIDs would delay a start by 50 ms."""
         self._free: list[int] = []
         self._changed: tuple[int, int] | None = None
         """The part of the image that is not in the file yet."""
         self._refused = False
-        """A write failed, which the commit thread found: all is written again."""
+        """The commit thread sets this when a write fails. The whole file is then written again."""
         self._threads: Threads | None = None
         self._syncer: Worker | None = None
         self._timer: Cancellable | None = None
@@ -339,7 +339,7 @@ class DurableEnds:
         return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
 
     def put(self, key: PartitionKey, noted: Noted) -> None:
-        """Say it in the next round's note."""
+        """Set the entry that the next commit round writes."""
         name = _name_of(key)
         slot = self._slots.get(name)
         if slot is None:
@@ -348,7 +348,7 @@ class DurableEnds:
         self._seal(slot)
 
     def rise(self, key: PartitionKey, durable_end: int) -> None:
-        """Like `put` for a partition of which nothing else changes: for every partition in every round."""
+        """Like `put`, but changes only the end. It is called for every partition in every round."""
         slot = self._slots.get(_name_of(key))
         if slot is None:
             self.put(key, Noted(durable_end, 0))
@@ -380,7 +380,7 @@ class DurableEnds:
             self._touch(slot)
 
     def take(self) -> Job | None:
-        """What writes down all that was put since; for the commit thread, once what it says is true."""
+        """Return a job that writes the changes. The commit thread runs it once those ends are durable."""
         if self._refused:
             self._refused = False
             self._changed = 0, len(self._image)
@@ -394,14 +394,14 @@ class DurableEnds:
         return lambda: self._write(content, start)
 
     def close(self) -> None:
-        """No more syncs by time."""
+        """Stop the periodic syncs."""
         self._threads = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _write(self, content: bytes, position: int) -> None:
-        """On the commit thread. A failure leaves older, true notes, so it fails nothing else."""
+        """Runs on the commit thread. A failure is harmless, because the older entries are still true."""
         try:
             self._write_whole(content, position)
         except OSError as error:
@@ -443,8 +443,8 @@ class DurableEnds:
 
 
 def load_or_begin(files: Files, path: str, present: Iterable[PartitionKey]) -> DurableEnds:
-    """The notes of a directory. Without a file one is made, durably, which says of the partitions that are
-    `present` that nothing is known. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError."""
+    """Load a directory's durable ends. A missing file is created durably, with an unknown end for each
+    partition in `present`. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError."""
     if not files.exists(path):
         image = bytearray(_head.pack(ENDS_MAGIC, ENDS_VERSION))
         for topic_id, partition in present:

@@ -1,6 +1,6 @@
-"""A clean end: everything durable, indexes and producers saved, and a checkpoint that says so.
+"""A clean shutdown syncs everything, saves indexes and producers, and marks the checkpoint as clean.
 
-The mark in the checkpoint is written last; the next start then believes the files instead of scanning them.
+The mark is written last. The next start then trusts the files instead of scanning them.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Saved = list[tuple[str, bytes]]
 async def close_cleanly(
     context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str
 ) -> None:
-    """Make everything durable and leave the mark; without it when anything could not be saved."""
+    """Make everything durable, and write the clean mark only if everything could be saved."""
     for log in logs:
         try:
             if log.loaded is not None and log.online:
@@ -47,7 +47,7 @@ async def close_cleanly(
     job = partial(
         _save, context.files, contents, f"{path}/{CHECKPOINT_NAME}", keeper.table.image(clean), path
     )
-    # Recovery may have put something aside, and no round come since. After a failure it could say too much.
+    # Recovery may have put bytes aside since the last round. After a failure the ends could be too high.
     note = context.durable_ends.take() if clean else None
     try:
         if note is not None:
@@ -58,7 +58,7 @@ async def close_cleanly(
 
 
 def _unsaved(log: PartitionLog) -> Saved:
-    """The files that say what the log has in memory: (path, content)."""
+    """(path, content) of the files that save the log's in-memory state."""
     loaded = log.loaded
     assert loaded is not None
     log.oldest_timestamp = _oldest_timestamp(log)
@@ -67,7 +67,7 @@ def _unsaved(log: PartitionLog) -> Saved:
     contents: Saved = []
     segments = [full.segment for full in loaded.finishing]
     if loaded.active.index:
-        # Without an entry it is shorter than an index interval, and read as quickly as an index.
+        # A segment without an entry is shorter than an index interval, so it needs no index file.
         segments.append(loaded.active)
     for segment in segments:
         if segment.index is not None:

@@ -1,10 +1,10 @@
-"""Group commit: one thread per log directory makes everything durable that waits, round after round.
+"""Group commit: one thread per log directory syncs all pending writes, in rounds.
 
 Loop-owned objects (`Syncable`: partition logs, the metadata journal, the directory's checkpoint) say that
 they are dirty; a round asks each what to sync, syncs it on the thread, and tells all of them in one callback
-on the loop. A failed sync fails the whole directory, once and for all: the kernel may have dropped the pages,
-so a retry would report a durability that does not exist. The committer never retries and never truncates;
-it waits for a descriptor where opening finds none (`descriptors`), as nothing was synced then.
+on the loop. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a
+retry would report a durability that does not exist. The committer never retries and never truncates; it only
+waits when no file descriptor is free (`descriptors`), as no sync has begun then.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from rivven.log.threads import Job, Threads
 _log = logging.getLogger("rivven.log")
 
 SYNCFS_FROM = 5
-"""Files and directories in a round from which one syncfs beats syncing each (measured: 4 cost 1-5 ms one by
-one, 100 cost 15 ms; syncfs 0.7 and 1.9 ms, but it also writes what others left dirty on that file system)."""
+"""With this many files and directories in a round, one syncfs is faster. Measured: syncing 4 one by one takes
+1-5 ms and 100 take 15 ms; syncfs takes 0.7 and 1.9 ms, but also writes other programs' dirty data."""
 
 
 class Syncing(Protocol):
@@ -62,7 +62,7 @@ class Syncable(Protocol):
         ...
 
     def sync_failed(self, error: OSError) -> None:
-        """It is not, and never will be."""
+        """What `begin_sync` remembered will never be durable."""
         ...
 
 
@@ -70,7 +70,7 @@ class RoundNotes(Protocol):
     """Writes down what a round made durable (`checkpoint.DurableEnds`)."""
 
     def take(self) -> Job | None:
-        """Called when the members have said what the round covers: the note to write once it is durable."""
+        """Return the job to run once the round is durable. Called after every member's `begin_sync`."""
         ...
 
 
@@ -104,7 +104,7 @@ class Committer:
         self.failure: OSError | None = None
 
     def mark_dirty(self, member: Syncable) -> None:
-        """Include the member in the next round. All that is marked in one turn of the loop shares a round."""
+        """Include the member in the next round. Members marked in one loop iteration share a round."""
         if self.failure is not None:
             self._threads.soon(partial(member.sync_failed, self.failure))
             return
@@ -135,7 +135,7 @@ class Committer:
         self.worker.submit(job)
 
     def close(self) -> None:
-        """End the thread. Callers wait for `when_idle` first; a round in flight is finished unheard."""
+        """Stop the thread. Callers wait for `when_idle` first; a running round ends without callbacks."""
         self.worker.close()
 
     def fail(self, error: OSError) -> None:

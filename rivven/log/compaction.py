@@ -23,7 +23,7 @@ class ClosedSegment:
     times in ms.
 
     `first_timestamp` is the maximum timestamp of its first batch, `max_timestamp` of all; -1 where unknown.
-    `holes` are passed over by whoever reads it.
+    Readers skip the `holes`.
     """
 
     base_offset: int

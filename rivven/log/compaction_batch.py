@@ -1,12 +1,12 @@
-"""What compaction keeps of one batch. Pure: a batch in, the batch to write (or nothing) out.
+"""What compaction keeps of one batch, as a pure function from a batch to the batch to write, if any.
 
-The rules are Kafka's. Of each key only the last record stays. A record with a null value (a tombstone)
-goes once its batch's delete horizon has passed; the horizon is set when a pass first keeps the tombstone,
-as in KIP-534: bit 6 of the attributes, with baseTimestamp holding it. A batch that reaches beyond the key
-map starts no horizon: the values that its later tombstones delete are still there.
-Base offset, last offset delta, epochs and producer fields never change. A batch of which nothing is left is
-written as an empty one while it is the last of a live producer. Control and transactional batches, and
-records that do not parse, are kept byte for byte.
+The rules are Kafka's. Of each key only the last record stays. A record with a null value (a tombstone) is
+removed once its batch's delete horizon has passed; the horizon is set when a pass first keeps the tombstone,
+as in KIP-534: bit 6 of the attributes, with baseTimestamp holding it. A batch that reaches beyond the key map
+starts no horizon: the values that its later tombstones delete are still there. Base offset, last offset
+delta, epochs and producer fields never change. A batch of which nothing is left is written as an empty one
+while it is the last of a live producer. Control and transactional batches, and records that do not parse, are
+kept byte for byte.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: Rules, last_of_pr
 
 
 def _put_right(batch: memoryview, header: BatchHeader) -> Cleaned:
-    """All records stay; a header that names a wrong largest timestamp does not."""
+    """Keep all records, and correct the header if its largest timestamp is wrong."""
     right = put_right(batch, header)
     return _UNCHANGED if right is None else Cleaned(Kept.REWRITTEN, right)
 
@@ -133,7 +133,7 @@ def _choose(header: BatchHeader, body: bytes, rules: Rules) -> _Chosen:
 
 
 def _empty(header: BatchHeader) -> bytearray:
-    """The batch without records: what remembers a producer's epoch and sequence, and the offset range."""
+    """The batch without records, which keeps the producer's epoch and sequence and the offset range."""
     return seal_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 
 

@@ -14,7 +14,7 @@ from rivven.log.rewriting_keys import SourceFields, TargetFields
 from rivven.log.worker_jobs import WorkerFailed
 
 _passes: dict[str, CompactionPass] = {}
-"""The pass under way by its tag; at most one, since key maps are what the configured memory is for."""
+"""The running pass by its tag. There is at most one, since its key map may use all configured memory."""
 
 
 def compaction_begin(
@@ -24,7 +24,7 @@ def compaction_begin(
     end_offset: int,
     settings: tuple[int, int, int, dict[int, int], bytes],
 ) -> tuple[int, int, int]:
-    """Map the dirty keys; returns the fields of `Mapped`. Gives up whatever pass was under way."""
+    """Map the dirty keys; returns the fields of `Mapped`. Any running pass is abandoned."""
     for abandoned in list(_passes):
         compaction_end(abandoned)
     compaction = CompactionPass(OsFiles(), PassSettings(*settings))

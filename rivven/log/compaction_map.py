@@ -16,7 +16,7 @@ ENTRY_BYTES = _entry.size
 LOAD_MAX = 0.7
 """Share of the entries that may be used; linear probing stays at a few steps up to here."""
 SLOTS_FIRST = 1024
-"""Where tables begin: what a partition of a few hundred keys needs."""
+"""The initial table size, which is enough for a partition with a few hundred keys."""
 SLOTS_MIN = 16
 """A pass must be able to map something, whatever the configured memory."""
 

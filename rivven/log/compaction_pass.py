@@ -1,8 +1,8 @@
-"""One compaction pass at work: map the keys of the dirty part, then rewrite group after group of segments.
+"""One compaction pass: it maps the keys of the dirty part, then rewrites each group of segments.
 
-Runs in a worker process (or inline in a simulation) over the `Files` seam and touches only the `.cleaned`
-files it creates; putting them in place is `compaction_swap`'s and the log's. Sources may be plain or sealed,
-each with its own key. Damage (see `rewriting`) raises CorruptMessage and ends the pass.
+Runs in a worker process (or inline in a simulation) through `Files` and touches only the `.cleaned` files it
+creates; `compaction_swap` and the log put them in place. Sources may be plain or sealed, each with its own
+key. Damage (see `rewriting`) raises CorruptMessage and ends the pass.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class CompactionPass:
 
     @staticmethod
     def _parsed(header: BatchHeader, body: bytes) -> Iterable[RecordSpan]:
-        """The spans, once it is certain that all of them parse: none of a batch counts unless all do."""
+        """The record spans, after checking that all of them parse. A batch is mapped only if they all do."""
         if header.record_count <= SPANS_HELD_MAX:
             return list(batch_spans(header, body))
         for _ in batch_spans(header, body):

@@ -60,7 +60,7 @@ def swap_path(directory: str, base_offset: int, end_offset: int) -> str:
 
 
 def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
-    """Make the new segment the one that counts; returns its path until `finish` has run. Raises OSError."""
+    """Switch to the new segment and return the path that it has until `finish`. Raises OSError."""
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)
     files.rename(prepared.path, path)
     files.sync_directory(directory)

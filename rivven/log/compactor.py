@@ -38,14 +38,14 @@ from rivven.log.rewriting_keys import (
 )
 
 FAILURE_PAUSE_MS = 300_000
-"""How long a partition is left alone after a failed pass: most causes (a full disk) do not go in seconds."""
+"""Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
 
 JOB_SECONDS_MAX = 3600.0
-"""For one job of a pass: mapping or rewriting reads a few GiB at most, at tens of MB/s in the worst case."""
+"""Time limit of one job. Mapping or rewriting reads a few GiB at most, at tens of MB/s in the worst case."""
 
 SEALED_GROUP_BYTES_MAX = 1 << 30
-"""Merged into one encrypted segment: small batches nearly double when they are sealed, and positions end at
-2 GiB."""
+"""Limit for merging into one encrypted segment. Small batches nearly double in size when they are sealed, and
+a position cannot exceed 2 GiB."""
 
 NICENESS = 10
 """The worker yields to the broker and to the workers that clients wait for."""
@@ -93,7 +93,7 @@ class CompactionTotals:
 
 
 class Compactor:
-    """Belongs to the event loop. `logs` is asked anew each round; `dedupe_buffer_bytes` bounds the key map.
+    """Belongs to the event loop. `logs` is called in each round; `dedupe_buffer_bytes` bounds the key map.
 
     `keys` opens and seals segments where there is encryption. `claims` are the partitions whose segments
     someone is rewriting now: shared with re-encryption, so that neither puts back what the other removed.
@@ -125,7 +125,7 @@ class Compactor:
         self.totals = CompactionTotals()
 
     async def run(self) -> None:
-        """Clean for ever; pause when nothing is due. Cancel to stop."""
+        """Compact until cancelled, and pause when nothing is due."""
         while True:
             if not await self.clean_dirtiest():
                 await asyncio.sleep(self._backoff_seconds)
@@ -176,7 +176,7 @@ class Compactor:
     def _claimed(
         self, log: CleanableLog, now_ms: int
     ) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
-        """The pass planned anew, the partition claimed: its segments may have been exchanged meanwhile."""
+        """Claim the partition and plan again, because its segments may have been replaced meanwhile."""
         key = (log.topic_id, log.partition)
         view = None if key in self._claims else self._view(log, now_ms)
         plan = None if view is None else plan_cleaning(view, self._first_dirty[key], now_ms)
@@ -320,6 +320,6 @@ def _rank(plan: CleaningPlan) -> tuple[bool, float]:
 
 
 def _is_sealed(view: CleanableView, sources: Sequence[SourceFields]) -> bool:
-    """Whether what is made of these is: what was sealed never becomes plain, even when the topic no longer
-    asks for it."""
+    """Whether the rewritten segment must be sealed. Sealed data never becomes plain, even if the topic is no
+    longer encrypted."""
     return view.config.encryption_enabled or any(fields[4] is not None for fields in sources)

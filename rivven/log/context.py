@@ -27,11 +27,11 @@ from rivven.log.segment_index import IndexMemory
 from rivven.log.threads import Job, Threads, Worker
 
 SLOW_WRITE_SECONDS = 0.002
-"""A small write that took longer was made to wait: the kernel slows down who dirties too much."""
+"""A small write that takes longer was throttled by the kernel because of too many dirty pages."""
 SLOW_DISK_SECONDS = 1.0
 """How long the writer thread then does all writing."""
 ERROR_LOG_SECONDS = 5.0
-"""Between two messages about refused writes: a full disk refuses thousands a second."""
+"""Least interval between messages about refused writes. A full disk refuses thousands a second."""
 
 T = TypeVar("T")
 _log = logging.getLogger("rivven.log")
@@ -81,7 +81,7 @@ class LogLimits:
     """Bounds of one directory."""
 
     producers_per_partition: int = 10_000
-    """max.producer.ids.per.partition: about 4 MB of entries; the least recently active gives way."""
+    """max.producer.ids.per.partition: about 4 MB of entries; the least recently active is evicted."""
     producer_expiration_ms: int = 86_400_000
     """producer.id.expiration.ms"""
     reserve_bytes: int = 0
@@ -96,7 +96,7 @@ class LogLimits:
     reader_threads: int = 4
     """Threads for reads that would block: enough to keep a disk's queue busy."""
     hot_tail_bytes: int = 64 << 20
-    """The newest batches of sealed segments kept as they came: what consumers at the end read again."""
+    """Size of the cache for the newest batches of sealed segments, which up-to-date consumers read."""
 
 
 class LogContext:
@@ -148,15 +148,15 @@ class LogContext:
         reserve: DiskReserve | None = None,
     ) -> None:
         self.keys = keys
-        """None: nothing can be sealed or opened."""
+        """Without keys, no segment can be sealed or decrypted."""
         self.hot_memory = HotMemory(limits.hot_tail_bytes)
         self.frames = FrameBuffers()
         self.sealed_ahead_bytes = 0
-        """Sealed and not yet written: what waits for the writer thread."""
+        """Sealed bytes that wait for the writer thread."""
         self.files = files
         self.cache = cache
         self.reserve = reserve
-        """None: nothing is kept back."""
+        """None if no disk space is reserved."""
         self.pins = PinBudget(limits.open_files)
         self.threads = threads
         self.clock = clock
@@ -170,7 +170,7 @@ class LogContext:
         """Writes what may not be written on the loop, in order."""
         self.readers: Worker = threads.worker("log-read", limits.reader_threads)
         self.janitor: Worker = threads.worker("log-files")
-        """Index files, snapshots, deletions: what nobody waits for."""
+        """Runs the work that no request waits for: index files, snapshots and deletions."""
         self.accepting = True
         """False below log.dir.reserve.bytes and on a full disk."""
         self.checkpoints = checkpoints
@@ -200,7 +200,7 @@ class LogContext:
             raise StorageFailed("the disk is nearly full")
 
     def refused(self, error: OSError, message: str = "the broker's disk refused the write") -> StorageFailed:
-        """What to answer when the disk refused something; from a full one no more is asked for a while."""
+        """Return the error for a failed disk operation. A full disk also stops appends for a while."""
         if error.errno not in NO_SPACE:
             return StorageFailed(message)
         if self.reserve is not None:
@@ -215,7 +215,7 @@ class LogContext:
             _log.error("%s", message)
 
     def seal_of(self, header: SegmentHeader) -> Seal:
-        """What opens an existing segment's frames; any thread. Raises KeyUnavailable, FrameRefused."""
+        """The seal of an existing segment. Thread-safe. Raises KeyUnavailable and FrameRefused."""
         if self.keys is None:
             raise KeyUnavailable("the records are sealed and this broker has no keys")
         return Seal(header, self.keys.sealer(header))
@@ -238,7 +238,7 @@ class LogContext:
         return await asyncio.shield(self._unstoppable.spawn(change, "log change"))
 
     async def settled(self) -> None:
-        """Return once no change is half-way."""
+        """Wait until all running changes have finished."""
         await self._unstoppable.wait_all()
 
     def close(self) -> None:

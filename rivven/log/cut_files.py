@@ -1,8 +1,7 @@
-"""What recovery or a truncation cuts off a log is kept beside it: `cut-<number>-<offset>-<position>.bin`.
+"""Bytes that recovery or truncation cuts off a log are kept in `cut-<number>-<offset>-<position>.bin`.
 
-Such a file holds what a segment had from a position on, behind the header of a sealed one, without which
-nobody could open it. It goes with the topic, or when an operator says so. Nothing reads it but people.
-Blocking.
+The file holds the tail of a segment, after the header that a sealed segment needs for decryption. It is
+deleted with the topic or by an operator. The broker never reads it. All functions block.
 """
 
 from __future__ import annotations

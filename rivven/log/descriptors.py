@@ -1,7 +1,7 @@
-"""Having no descriptor left for a moment: nothing was lost and the disk is sound, so what needs one waits.
+"""Waiting for a free file descriptor. A shortage is temporary and means neither data loss nor a bad disk.
 
-Driver, for threads only: it blocks. The event loop gives such a request up instead (`is_shortage`), and the
-client tries again. It must not be used for what may not be done twice.
+Only threads may wait, because it blocks. The event loop fails the request instead (`is_shortage`), and the
+client retries. Use this only for steps that are safe to repeat.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ SHORTAGE = frozenset({errno.EMFILE, errno.ENFILE})
 """What `open` fails with when the process, or the whole system, has none left."""
 
 PAUSE_SECONDS = 0.1
-"""Between two tries: descriptors come back when connections close."""
+"""Pause between attempts. Descriptors become free when connections close."""
 
 TRIES_MAX = 6000
-"""Ten minutes: longer than any storm of connections, short enough that a leak ends with its reason."""
+"""Ten minutes outlast any burst of connections, and a descriptor leak still ends in a clear error."""
 
 _log = logging.getLogger("rivven.log")
 
 
 def is_shortage(error: BaseException | None) -> bool:
-    """Whether something failed for want of a descriptor only."""
+    """Whether the only cause of the error is that no descriptor was free."""
     return isinstance(error, OSError) and error.errno in SHORTAGE
 
 

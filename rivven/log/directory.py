@@ -1,8 +1,7 @@
-"""A log directory: its lock and identity, its checkpoint, its partitions, its free space, its end.
+"""A log directory with its lock, identity, checkpoint, partitions and free space.
 
-Driver. `open` is blocking and for start-up; afterwards everything belongs to the event loop. Partitions live
-in `partitions/<topic id>-<partition>`; only the metadata knows names, so nothing here is removed unless it is
-told to.
+`open` blocks and runs at start-up; afterwards everything belongs to the event loop. Partitions live in
+`partitions/<topic id>-<partition>`; only the metadata knows names, so partitions are removed only on request.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ from rivven.log.threads import Threads, on_worker
 
 PARTITIONS_NAME = "partitions"
 RECOVERIES_PER_JOB = 64
-"""Partitions one thread recovers in one go: a hand-over each would cost more than an idle one takes."""
+"""Partitions recovered per job. A job for each would cost more than recovering an idle partition."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -72,8 +71,7 @@ class _StartState(NamedTuple):
 
 
 class LogDirectory:
-    """See the module. `committer`, `files` and `threads` also serve the metadata journal in the same
-    directory."""
+    """`committer`, `files` and `threads` also serve the metadata journal in the same directory."""
 
     def __init__(self, path: str, context: LogContext, lock: Lock, state: _StartState) -> None:
         self.path = path
@@ -116,7 +114,7 @@ class LogDirectory:
         reserve: DiskReserve | None = None,
     ) -> LogDirectory:
         """Lock, identify and read the directory, creating it at the first start. Blocking. Without `keys`
-        nothing is sealed, and what is sealed cannot be read; without `reserve` a full disk has no way out.
+        nothing is sealed, and what is sealed cannot be read; without `reserve` a full disk cannot be freed.
 
         Raises DirectoryRefused (with a hint) when it is locked, too new, damaged, or not permitted.
         """
@@ -224,7 +222,7 @@ class LogDirectory:
         return [self._logs[topic_id, partition] for partition in partitions]
 
     async def delete_partition(self, topic_id: UUID, partition: int) -> None:
-        """Take the partition out of service and its directory out of sight durably; its files go later.
+        """Take the partition offline and durably rename its directory. Its files are removed later.
 
         Raises KAFKA_STORAGE_ERROR.
         """
@@ -241,12 +239,12 @@ class LogDirectory:
         await removal.remove_partition(self._context, name)
 
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
-        """Delete partitions of all other topics (a deletion that a crash interrupted); their names, and those
-        of such that were out of sight already."""
+        """Delete the partitions of all other topics, which completes deletions that a crash interrupted.
+        Return their names, including those that were already renamed for removal."""
         ids = set(known_ids)
         known = {str(topic_id) for topic_id in ids}
         strangers = sorted(name for name in self._present if name.rpartition("-")[0] not in known)
-        # A crash between a deletion and the next checkpoint: nothing else would ever take such entries out.
+        # A crash between a deletion and the next checkpoint leaves entries that nothing else removes.
         for gone in [key for key in self._keeper.table.keys() if key[0] not in ids]:  # noqa: SIM118
             self._keeper.remove(gone)
         self._context.durable_ends.retain_only(ids)
@@ -261,7 +259,7 @@ class LogDirectory:
         return strangers + [name for name in self._half_removed if name.rpartition("-")[0] not in known]
 
     async def _recover(self, logs: Sequence[PartitionLog]) -> None:
-        """Open what a crash left, on one thread; a log that cannot be opened is offline."""
+        """Recover logs after a crash, on one thread. A log that cannot be opened goes offline."""
         context, table = self._context, self._keeper.table
         plans = [log.open_plan(table.get(log.key) or NEVER_SAVED, synced=self._synced) for log in logs]
 
@@ -333,7 +331,7 @@ class LogDirectory:
             log.take_offline(self.failure)
 
     async def close(self, clean: bool = True) -> None:
-        """Flush, save what makes the next start instant, release the lock. `clean` False: only stop."""
+        """Flush, save the state for a fast start, and release the lock. Without `clean`, only stop."""
         self._keeper.close()
         self._space.stop()
         await self._context.settled()
@@ -356,7 +354,7 @@ def _read_state(files: Files, path: str, identity: Identity) -> _StartState:
     names = files.list(partitions)
     table, clean = _load_checkpoint(files, path, names)
     ends = _load_ends(files, path, names)
-    # After a crash: what the page cache still holds reaches the disk, all at once where that works.
+    # After a crash, write the page cache to the disk, with a single call where possible.
     one_disk = files.disk_of(path) == files.disk_of(partitions)
     synced = not clean and one_disk and files.sync_all(path)
     return _StartState(identity, table, ends, clean, synced, one_disk)
@@ -370,9 +368,9 @@ def _try_recover(context: LogContext, plan: OpenPlan) -> Opened | Exception:
 
 
 def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[CheckpointTable, bool]:
-    """The table and whether the shutdown was clean, whose mark is taken away before anything changes.
+    """Return the table and whether the shutdown was clean. The clean mark is removed before any change.
 
-    A lost checkpoint is made anew: it says of each partition that nothing is known.
+    A lost checkpoint is recreated with an unknown state for every partition.
     """
     name = f"{path}/{CHECKPOINT_NAME}"
     try:

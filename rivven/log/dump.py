@@ -1,8 +1,8 @@
 """Offline dump of a segment (`rivven log dump`): headers, and records if asked for, up to what cannot be
 read.
 
-Reads only, without keys: of sealed batches it shows the headers. Blocking and a Python loop: a tool, not for
-the broker's process.
+It only reads and has no keys, so it shows only the headers of sealed batches. It blocks and loops in Python,
+so the broker's process must not run it.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ SEALED = "they are sealed"
 
 @dataclass(frozen=True, slots=True)
 class DumpedBatch:
-    """One batch. `unreadable` says why its records could not be opened. Of a sealed one the header's CRC is 0
-    and `crc_matches` is about the frame."""
+    """One batch. `unreadable` says why its records could not be opened. If it is sealed, the header's CRC is
+    0 and `crc_matches` is about the frame."""
 
     position: int
     header: BatchHeader

@@ -25,7 +25,7 @@ _log = logging.getLogger("rivven.log")
 def load_epochs(
     files: Files, cache: FileCache, directory: str, segments: list[Segment], at_least: int
 ) -> LeaderEpochs:
-    """The epochs of a partition. `at_least` is the checkpoint's word for the current one. Raises OSError, and
+    """The epochs of a partition. `at_least` is the current epoch in the checkpoint. Raises OSError, and
     StorageFailed when they have to be found in a segment that is damaged."""
     path = f"{directory}/{EPOCHS_NAME}"
     try:

@@ -40,8 +40,7 @@ class LeaderEpochs:
         return self._epochs[-1]
 
     def assign(self, epoch: int, start_offset: int) -> None:
-        """From `start_offset` on the epoch is `epoch`. Epochs that wrote nothing give way; going back is an
-        error."""
+        """Begin `epoch` at `start_offset`. Epochs without batches are dropped; a lower epoch is an error."""
         if self._epochs and epoch <= self._epochs[-1]:
             if epoch == self._epochs[-1]:
                 return
@@ -53,7 +52,7 @@ class LeaderEpochs:
         self._starts.append(start_offset)
 
     def cut_start(self, log_start_offset: int) -> None:
-        """The log begins later now: entries wholly below go, the one that covers the start moves up."""
+        """Drop the entries below the new log start, and move up the entry that covers it."""
         index = bisect_right(self._starts, log_start_offset) - 1
         if index > 0:
             del self._starts[:index]
@@ -62,7 +61,7 @@ class LeaderEpochs:
             self._starts[0] = log_start_offset
 
     def cut_end(self, log_end_offset: int) -> None:
-        """The log ends earlier now: epochs that begin at or after the end go, but the first stays."""
+        """Drop the epochs that begin at or after the new log end, except for the first epoch."""
         while len(self._starts) > 1 and self._starts[-1] >= log_end_offset:
             self._starts.pop()
             self._epochs.pop()
@@ -79,8 +78,7 @@ class LeaderEpochs:
         return self._epochs[max(0, bisect_right(self._starts, offset) - 1)]
 
     def end_offset(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
-        """(largest epoch <= `epoch`, where it ended), (-1, -1) when unknown here; kafka:
-        OffsetForLeaderEpoch."""
+        """The OffsetForLeaderEpoch answer: (largest epoch <= `epoch`, its end), or (-1, -1) if unknown."""
         if epoch == self._epochs[-1]:
             return epoch, log_end_offset
         if epoch < 0 or epoch > self._epochs[-1]:

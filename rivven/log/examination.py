@@ -1,6 +1,6 @@
-"""Opens every batch of a stored segment, as a job of a worker process: can it be read, are its times true.
+"""A worker job that checks whether each batch of a segment is readable and has correct timestamps.
 
-Only for what brokers stored that did not look: `examiner` knows which. Values are plain (see `worker_jobs`).
+It is only for data that older brokers stored unchecked (see `examiner`). Values are plain (`worker_jobs`).
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from rivven.records.stored import true_max_timestamp
 from rivven.records.unreadable import RecordsUnreadable
 
 UNREADABLE_LISTED_MAX = 100
-"""Places told of one segment; all are counted."""
+"""Unreadable batches listed per segment. Further ones are only counted."""
 
 Place = tuple[int, int, int, str]
 """Position in the segment's file, first and last offset, and why the batch there cannot be read."""
 
 Examined = tuple[bool, int, Sequence[Place]]
-"""Whether headers name wrong times, how many batches nobody can read, and where the first of them are."""
+"""Whether headers have wrong timestamps, the number of unreadable batches, and where the first ones are."""
 
 
 def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined:
@@ -34,7 +34,7 @@ def examine_segment(source: SourceFields, interval: int, keep: bool) -> Examined
 
 
 def examine(files: Files, source: Source, interval: int, *, keep: bool) -> Examined:
-    """Open every batch; wrong times have the true ones written beside the segment if `keep`.
+    """Open every batch. With `keep`, corrections of wrong timestamps are saved beside the segment.
 
     Raises CorruptMessage, KeyUnavailable and OSError.
     """

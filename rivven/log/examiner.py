@@ -1,8 +1,8 @@
-"""The background task that has stored batches opened once where an earlier broker took them unopened.
+"""The background task that checks, once, the batches that an older broker stored without opening them.
 
-Belongs to the event loop; worker processes do the reading. A file in the data directory says which partitions
-still wait, and names each batch that nobody can read, for whoever wants to give it up. Without the file all
-partitions wait. It must change no segment.
+It runs on the event loop, and worker processes do the reading. A file in the data directory lists the pending
+partitions and each unreadable batch, so that an operator can give it up. Without the file all partitions are
+pending. The task never changes a segment.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ EXAMINATION_NAME = "examination"
 EXAMINATION_MAGIC = b"RVEX"
 EXAMINATION_VERSION = 1
 SAVE_SECONDS = 60.0
-"""Between two versions of the file while large partitions are read: what is lost is read again."""
+"""Interval between saves of the file while large partitions are read. Unsaved work is repeated."""
 RETRY_SECONDS = 60.0
-"""Until a partition that compaction held, or whose keys could not be had, is tried again."""
+"""Delay before retrying a partition that was being compacted or whose keys were unavailable."""
 PLACES_MAX = 100_000
 """Unreadable batches named in the file."""
 
@@ -111,7 +111,7 @@ def _decode(payload: bytes) -> Examination:
 
 
 def _is_there(log: PartitionLog, place: Unreadable) -> bool:
-    """Whether consumers still come to an unreadable batch: it may be deleted or given up by now."""
+    """Whether consumers can still reach an unreadable batch. It may have been deleted or given up."""
     given_up = () if log.loaded is None else log.loaded.notes.given_up
     return place.last_offset >= log.log_start_offset and not any(
         part.first_offset <= place.first_offset < part.next_offset for part in given_up
@@ -119,7 +119,7 @@ def _is_there(log: PartitionLog, place: Unreadable) -> bool:
 
 
 class Examiner:
-    """`logs` are the partitions as they are now; `claims` those whose segments somebody is exchanging."""
+    """`logs` gives the current partitions. `claims` holds those whose segments are being replaced."""
 
     def __init__(
         self,
@@ -148,10 +148,10 @@ class Examiner:
         self._unreadable = [] if found is None else list(found.unreadable)
         self._saved_at = clock.monotonic()
         self._damaged: set[PartitionKey] = set()
-        """They wait for the next start: reading them again would tell nothing new."""
+        """Damaged partitions wait for the next start, because reading them again would find nothing new."""
 
     def waits(self, log: PartitionLog) -> bool:
-        """Whether the times of a partition's batches are not known to be true yet."""
+        """Whether the timestamps of a partition's batches still have to be checked."""
         return log.key in self._waiting
 
     def unreadable(self) -> int:
@@ -164,11 +164,11 @@ class Examiner:
         )
 
     async def run(self) -> None:
-        """Examine what waits, smallest partitions first, and end when nothing does."""
+        """Examine the pending partitions, smallest first, and return when none is left."""
         places = {place.partition for place in self._unreadable}
         for log in [log for log in self._logs() if log.key in places and log.online]:
             with contextlib.suppress(RivvenError):
-                log.usable()  # which knows what was given up since
+                log.usable()  # the open log knows what was given up since
         count = self.unreadable()
         if count:
             _log.error("%d stored batches cannot be read by anybody; `rivven log verify` names them", count)
@@ -216,14 +216,14 @@ class Examiner:
                 if not lies:
                     self._report(log, segment, count, places)
                     continue
-                # What names wrong times must not grow: the file beside it tells of a whole segment.
+                # A segment with wrong timestamps must not grow, because its times file covers all of it.
                 log.writer.roll(self._clock.now_ms())
                 await log.writer.flush()
             lies, count, places = await self._read(log, segment, keep=True)
             self._report(log, segment, count, places)
             if not lies:
                 continue
-            log.oldest_timestamp = -1  # of the last shutdown: it was a claim, too
+            log.oldest_timestamp = -1  # the value of the last shutdown came from the wrong headers
             if segment.index is None:
                 segment.max_timestamp = UNKNOWN_TIMESTAMP
             else:

@@ -23,7 +23,7 @@ from rivven.log.descriptors import is_shortage, patiently
 from rivven.log.syncfs import load_syncfs
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
-"""What a write fails with when the disk is full: it is sound, and may have room again."""
+"""The errors of a write to a full disk. The disk is healthy and may have room again later."""
 
 T = TypeVar("T")
 
@@ -44,15 +44,14 @@ machine often has to ask its host for: 14 MB in one call were written at 400 MB/
 
 
 class File(Protocol):
-    """An open file. It is closed when the last reference to it goes, so a user in another thread is never
-    cut."""
+    """An open file. It closes with its last reference, so it stays open while any thread uses it."""
 
     def read(self, size: int, position: int) -> bytes:
         """At most `size` bytes from `position`; fewer only at the end of the file."""
         ...
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
-        """Like `read`, but only what memory holds: possibly fewer bytes; None if nothing or not knowable."""
+        """Like `read`, but only from the page cache: maybe fewer bytes, or None if uncached or unknown."""
         ...
 
     def write(self, buffers: Sequence[Buffer], position: int) -> int:
@@ -64,8 +63,8 @@ class File(Protocol):
         ...
 
     def allocate(self, position: int, size: int) -> bool:
-        """Have blocks for `size` bytes from a position on, without changing the size of the file; `truncate`
-        gives them back. False where there is no room for them, or the file system cannot."""
+        """Reserve blocks for `size` bytes from a position on, without changing the size of the file;
+        `truncate` frees them. Returns False if there is no room for them, or the file system cannot do it."""
         ...
 
     def sync(self) -> None:
@@ -136,7 +135,7 @@ class Files(Protocol):
         ...
 
     def disk_of(self, path: str) -> int:
-        """A number for the file system that `path` is on, or would be if it were made."""
+        """The id of the file system that `path` is on, or would be on if it were created."""
         ...
 
     def lock(self, path: str) -> Lock | None:
@@ -223,7 +222,7 @@ class OsFile:
             except OSError:
                 if not written:
                     raise
-                return written  # a short write: whoever goes on with the rest meets the error
+                return written  # a short write; the error comes with writing the rest
             written += count
             if count != sum(map(len, group)):
                 break
@@ -254,7 +253,7 @@ class OsFile:
 
 
 def _calls(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:
-    """The buffers in groups of at most _CALL_BYTES, large ones cut."""
+    """Group the buffers into at most _CALL_BYTES per call, splitting large ones."""
     group: list[Buffer] = []
     room = _CALL_BYTES
     for buffer in buffers:
@@ -309,7 +308,7 @@ class OsFiles:
             os.close(fd)
 
     def watch(self, path: str) -> None:
-        # One descriptor from the start: a later one would not hear of an error that someone else has seen.
+        # Keep one descriptor from the start. A later one would miss errors already reported to others.
         if self._syncfs is not None and path not in self._watched:
             self._watched[path] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
@@ -412,16 +411,15 @@ class FileCache:
         return use()
 
     def drop(self, ref: FileRef) -> None:
-        """Forget a deleted or replaced file, for ever: kept open, it would hold its space on the disk.
+        """Evict a deleted or replaced file permanently, because an open file keeps its disk space.
 
-        Whoever still has to read it opens it for that alone.
+        A later read opens the file only for that read.
         """
         with self._lock:
             ref.gone = True
             self._open.pop(ref, None)
 
     def clear(self) -> None:
-        """Forget all."""
         with self._lock:
             self._open.clear()
 
@@ -441,9 +439,9 @@ class FileCache:
 
 
 class SharingFiles:
-    """The same `Files`, but what finds no descriptor left takes one from the cache.
+    """Wraps `Files` and closes cached files when a call finds no free descriptor.
 
-    `sync_all` does nothing unless all that it is relied on for is on `one_disk`.
+    `sync_all` does nothing unless all files that rely on it are on `one_disk`.
     """
 
     def __init__(self, files: Files, cache: FileCache, *, one_disk: bool = True) -> None:
@@ -495,7 +493,7 @@ class SharingFiles:
 
 
 class PatientFiles(SharingFiles):
-    """The same for threads: what must go on to its end waits until there is a descriptor."""
+    """The variant for threads, which waits for a free descriptor so that its work can finish."""
 
     def open(self, path: str, mode: OpenMode) -> File:
         return patiently(lambda: super(PatientFiles, self).open(path, mode))

@@ -1,6 +1,6 @@
-"""Memory that sealed frames are built in, used again and again: fresh pages cost more than the sealing.
+"""A pool of buffers for sealed frames, because allocating new pages costs more than the sealing.
 
-Any thread. A frame is given back as soon as it is in the file; what does not come back is simply freed. (On a
+It is thread-safe. A buffer returns once its frame is written; one that never returns is simply freed. (On a
 virtual machine that hands free pages back to its host, a new buffer for 1 MiB took 1 ms, sealing it 0.1 ms.)
 """
 
@@ -10,7 +10,7 @@ import threading
 from typing import cast
 
 KEPT_BYTES_MAX = 4 << 20
-"""Kept while idle: as much as waits sealed for the writer thread."""
+"""Bytes kept while idle. This matches the sealed bytes that may wait for the writer thread."""
 SMALLEST_BYTES = 4096
 
 
@@ -23,7 +23,7 @@ class FrameBuffers:
         self.kept_bytes = 0
 
     def take(self, size: int) -> memoryview:
-        """A buffer of exactly this size, with anything in it."""
+        """A buffer of exactly this size, with undefined content."""
         whole = max(SMALLEST_BYTES, 1 << (size - 1).bit_length())
         with self._lock:
             free = self._free.get(whole)
@@ -33,7 +33,7 @@ class FrameBuffers:
         return memoryview(bytearray(whole))[:size]
 
     def give_back(self, buffer: memoryview) -> None:
-        """Nobody looks at what `take` returned any more."""
+        """Return a buffer from `take` that is no longer in use."""
         owner = cast(bytearray, buffer.obj)
         with self._lock:
             if self.kept_bytes + len(owner) <= KEPT_BYTES_MAX:

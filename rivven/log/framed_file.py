@@ -1,3 +1,3 @@
-"""Small files that are replaced as a whole and know whether they are whole; keys have them too."""
+"""Small files that are replaced atomically and detect damage. The key store uses them too."""
 
 from rivven_keys.framed_file import *  # noqa: F403

@@ -1,7 +1,7 @@
-"""Whether clients' records are taken: not below log.dir.reserve.bytes, and not while the disk is full.
+"""Refuses clients' records while the disk is full or has less than log.dir.reserve.bytes free.
 
-Group commits, metadata, deletion and retention go on in what log.dir.reserve.bytes leaves; once the disk is
-full to the last byte only what makes room does (`reserve`).
+Group commits, metadata, deletion and retention continue in the remaining space. On a completely full disk,
+only operations that free space continue (see `reserve`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from rivven.log.context import LogContext
 from rivven.log.threads import Cancellable
 
 CHECK_SECONDS = 1.0
-"""Between looks at the free space: at 1 GB/s a reserve of 1 GiB lasts that long."""
+"""Interval between polls of the free space. At 1 GB/s a reserve of 1 GiB lasts that long."""
 RESUME_FACTOR = 1.1
 """Resume only 10 % above the reserve, so that accepting does not flicker."""
 
@@ -24,7 +24,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class FreeSpaceWatch:
-    """Sets `LogContext.accepting` and keeps the reserve whole."""
+    """Sets `LogContext.accepting` and refills the reserve."""
 
     def __init__(self, context: LogContext, path: str) -> None:
         self._context = context
@@ -34,7 +34,7 @@ class FreeSpaceWatch:
         self._refilling = False
 
     def start(self) -> None:
-        """Look now and from now on."""
+        """Poll now, and then periodically."""
         reserve = self._context.reserve
         if reserve is not None:
             reserve.became_full = self._refuse
@@ -48,7 +48,7 @@ class FreeSpaceWatch:
             self._timer = None
 
     def _refuse(self) -> None:
-        """On any thread, before the first block is given back."""
+        """Called on any thread, before the reserve frees its first block."""
         self._context.accepting = False
 
     def _look(self) -> None:
@@ -91,6 +91,6 @@ class FreeSpaceWatch:
     def _accept(self) -> None:
         context = self._context
         context.accepting = self._enough
-        # Looked at last, as another thread may be finding out just now.
+        # This is checked last, because another thread may just be finding the disk full.
         if context.reserve is not None and context.reserve.full:
             context.accepting = False

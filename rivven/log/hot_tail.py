@@ -1,7 +1,7 @@
-"""The newest batches of sealed segments as they came, so that consumers at the end cost no opening.
+"""A cache of the newest batches of sealed segments, so that up-to-date consumers need no decryption.
 
-Loop-owned and bounded over all partitions of a directory; the oldest give way. It is a cache: what is not
-here is read from the file and opened. Nothing in it may outlive its partition.
+It belongs to the event loop. All partitions of a directory share one limit, and the oldest batches are
+evicted. On a miss the batch is read from the file and decrypted. No entry may outlive its partition.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from rivven.log.sealed_reading import JOINED_BYTES_MAX
 ENTRY_BYTES = 512
 """What an entry costs in memory beside its batch."""
 BATCHES_MAX = 512
-"""Batches answered from here in one turn of the loop: walking over them takes some 0.1 ms."""
+"""Most batches returned in one loop iteration. Walking over them takes about 0.1 ms."""
 
 
 class _Entry:
@@ -35,7 +35,7 @@ class _Entry:
 
 
 class HotMemory:
-    """What all partitions of a directory keep together."""
+    """The cache memory that all partitions of a directory share."""
 
     def __init__(self, capacity_bytes: int) -> None:
         self._capacity = capacity_bytes
@@ -56,7 +56,7 @@ class HotMemory:
 
 
 class HotTail:
-    """What is kept of one partition: always batches that follow each other."""
+    """The cached batches of one partition. They are always consecutive."""
 
     __slots__ = ("_entries", "_last", "_memory", "_total")
 
@@ -70,7 +70,7 @@ class HotTail:
         return len(self._entries)
 
     def add(self, next_offset: int, buffers: list[Buffer], size: int) -> None:
-        """A batch is in the file; `size` plain bytes in buffers that nobody else changes."""
+        """Cache a written batch of `size` plain bytes. Its buffers must not be changed afterwards."""
         base_offset = int.from_bytes(buffers[0][:8], "big")
         last = self._last
         if last is not None and last.next_offset != base_offset:
@@ -132,7 +132,7 @@ class HotTail:
         self._last = None
 
     def forget(self, entry: _Entry) -> None:
-        """The memory took the oldest entry away."""
+        """Drop the oldest entry, which `HotMemory` has evicted."""
         del self._entries[entry.base_offset]
         if entry is self._last:
             self._last = None

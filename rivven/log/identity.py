@@ -1,6 +1,6 @@
-"""Whose data directory this is: `identity.json`, its format version, and the lock against a second process.
+"""The identity of a data directory: `identity.json`, its format version, and the lock on it.
 
-Blocking, at start-up only. Every refusal is one line with a hint, for the process to print and end.
+The functions block and run only at start-up. Each refusal is one line with a hint, printed before exit.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from rivven.log.files import NO_SPACE, Files, Lock
 IDENTITY_NAME = "identity.json"
 LOCK_NAME = "lock"
 FORMAT = 1
-"""Of the data directory as a whole. Raised by a change that an older version must not open."""
+"""The format version of the data directory. Raise it when older versions must not open the directory."""
 IDENTITY_BYTES_MAX = 65536
 """The file holds five short values."""
 
@@ -33,7 +33,7 @@ class DirectoryRefused(StorageFailed):
 
 
 class DirectoryLocked(DirectoryRefused):
-    """Another process has it."""
+    """Another process holds the lock."""
 
 
 class DirectoryNotPermitted(DirectoryRefused):
@@ -76,7 +76,7 @@ def lock_directory(files: Files, path: str) -> Lock:
 def load_or_create(
     files: Files, path: str, node_id: int, cluster_id: str | None, entropy: Callable[[int], bytes]
 ) -> Identity:
-    """Read the identity, or write one at the first start. `cluster_id` None: whatever is there, or a new one.
+    """Read the identity, or write it at the first start. `cluster_id` None means the stored or a new id.
 
     Raises DirectoryRefused.
     """

@@ -56,7 +56,7 @@ class SegmentIndex:
         self._positions.append(position)
 
     def add_time(self, timestamp: int, relative_offset: int) -> None:
-        """Nothing up to `relative_offset` is later than `timestamp`; ignored unless both ascend."""
+        """Record that no batch up to `relative_offset` is later than `timestamp`, if both values ascend."""
         if self._times and (timestamp <= self._times[-1] or relative_offset <= self._time_offsets[-1]):
             return
         self._times.append(timestamp)
@@ -87,7 +87,7 @@ class SegmentIndex:
         return self._times[at], self._time_offsets[at]
 
     def take_times(self, other: SegmentIndex) -> None:
-        """Have the time entries of another index of the same segment."""
+        """Take over the time entries of another index of the same segment."""
         self._times, self._time_offsets = other._times, other._time_offsets
 
     def cut(self, position: int, relative_offset: int) -> None:

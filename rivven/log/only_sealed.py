@@ -1,8 +1,8 @@
-"""Finding out that a topic has sealed segments only, so that a plain one is a forged one from then on.
+"""Marks the topics that have only sealed segments. A plain segment in such a topic is then a forgery.
 
-A topic that is encrypted from its creation is marked with its first keys; this is for the others: the last
-plain segment was re-encrypted or deleted, or the key store is older than the mark. Driver; belongs to the
-event loop. It decides from what the logs know and from the beginnings of files, and needs no key.
+A topic that is encrypted from its creation is marked with its first keys. This task marks the others: their
+last plain segment was re-encrypted or deleted, or their key store is older than the mark. It runs on the
+event loop, uses only the logs' state and the first bytes of files, and needs no key.
 """
 
 from __future__ import annotations
@@ -24,34 +24,33 @@ from rivven.log.segment_kind import PlainRefused, learn
 from rivven.log.threads import on_worker
 
 LOOK_SECONDS = 60.0
-"""Between two looks at topics without a mark: with their segments in memory one costs some 10 µs a
-partition."""
+"""Interval between checks of unmarked topics. With segments in memory, a partition takes about 10 µs."""
 
 ROUNDS = 2
-"""Commit rounds waited for: a plain file that was taken back must not come again. The one that runs may have
-begun before that, the next one has not."""
+"""Commit rounds to wait for, so that a removed plain file cannot reappear. The running round may have begun
+before the removal, but the next one has not."""
 
 _log = logging.getLogger("rivven.log")
 
 
 class MarkKeys(Protocol):
-    """What of the keys is needed here (`keys.topic_keys.TopicKeys`)."""
+    """The part of `keys.topic_keys.TopicKeys` that is needed here."""
 
     def unmarked(self) -> set[UUID]:
-        """Topics that get sealed segments only, from now on, and are not known to have no other ones."""
+        """Topics whose new segments are all sealed, but which may still have plain ones."""
         ...
 
     def plain_held_back(self, topic_id: UUID) -> AbstractContextManager[None]:
-        """Meanwhile no plain segment of the topic is begun."""
+        """Within this context, no plain segment of the topic is created."""
         ...
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Remember it durably; False when it is not to be sealed any more. Raises RivvenError."""
+        """Store the mark durably; False if the topic is no longer encrypted. Raises RivvenError."""
         ...
 
 
 class SealedSurvey:
-    """Marks topics as time goes by. `logs` names every partition of the broker, also those offline."""
+    """Marks topics periodically. `logs` names every partition of the broker, also those offline."""
 
     def __init__(
         self,
@@ -64,7 +63,7 @@ class SealedSurvey:
         self._pause = pause
 
     async def run(self) -> None:
-        """Look for ever. Cancel to stop."""
+        """Check the topics until cancelled."""
         while True:
             await self.look()
             await self._pause(LOOK_SECONDS)
@@ -85,7 +84,7 @@ class SealedSurvey:
 
 
 async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[PartitionLog]) -> bool:
-    """Mark a topic durably if none of its partitions, which `logs` are, has a plain segment; whether it is.
+    """Mark a topic durably if none of its `logs` has a plain segment. Return whether it is marked.
 
     Raises RivvenError when the mark cannot be stored.
     """
@@ -103,7 +102,7 @@ async def mark_if_only_sealed(keys: MarkKeys, topic_id: UUID, logs: Sequence[Par
 
 
 async def _all_sealed(log: PartitionLog) -> bool:
-    """Whether it is certain that neither its files nor what waits to be written are plain."""
+    """Whether its files and its queued writes are all certainly sealed."""
     if log.deleted or not log.online or not log.config.encryption_enabled:
         return False
     context = log.context
@@ -135,7 +134,7 @@ def _learn_all(cache: FileCache, segments: Sequence[Segment]) -> bool:
 
 
 def _refuse_plain(log: PartitionLog) -> None:
-    """From now on; what was read as plain between the look and the mark is none of ours."""
+    """Refuse plain segments from now on. One that appeared between check and mark is a forgery."""
     loaded = log.loaded
     for segment in () if loaded is None else loaded.segments:
         segment.only_sealed = True

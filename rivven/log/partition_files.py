@@ -1,7 +1,7 @@
-"""What is in a partition's directory: its segments in order, with what was noted of them.
+"""Lists the segments in a partition's directory in order, together with their notes.
 
-Both ways of opening a partition begin here, after a clean stop and after a crash. Unfinished work of others
-is completed first. It must not decide what damage means. Blocking: start-up or a thread.
+Opening a partition begins here, after a clean stop and after a crash. Interrupted file operations are
+finished first. The caller decides what damage means. The calls block: use them at start-up or on a thread.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ UNKNOWN = CheckpointEntry(0, -1, 0, 0, 0, -1)
 
 
 class PartitionDamaged(StorageFailed):
-    """Bytes that were durable do not read back. The text names file, position and reason."""
+    """Durable bytes cannot be read back. The message names file, position and reason."""
 
     def __init__(self, path: str, position: int, reason: str) -> None:
         super().__init__(f"{path}, position {position}: {reason}")
@@ -50,13 +50,13 @@ class OpenPlan:
     producers_max: int
     now_ms: int
     durable_end: int | None = 0
-    """Everything below was synced; None where nothing tells."""
+    """Everything below this offset was synced. None if it is unknown."""
     synced: bool = False
-    """Everything in the directory was synced since the crash: no file has to be."""
+    """The whole directory was synced since the crash, so single files need no sync."""
     sealing: bool = False
     """The topic is encrypted: an empty directory gets the mark of `plain_history`."""
     only_sealed: bool = False
-    """The topic has no plain segment: none that is found is believed."""
+    """The topic has only sealed segments, so a plain one is refused."""
     compacted: bool = False
     """The topic is compacted, so offsets may be missing where that was not noted yet."""
 
@@ -85,7 +85,7 @@ class Opened:
 
 
 def finish_pending(files: Files, directory: str) -> list[str]:
-    """The names in the directory after unfinished work of others is completed."""
+    """Complete interrupted file operations and return the names in the directory."""
     names = files.list(directory)
     if compaction_swap.pending(names):
         compaction_swap.recover(files, directory)
@@ -98,9 +98,9 @@ def finish_pending(files: Files, directory: str) -> list[str]:
 
 
 def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionNotes, bool]:
-    """The notes, and whether they are on the disk. Those of a partition that has none are made up from the
-    checkpoint: what compaction left out before there were notes is accepted. Raises PartitionDamaged where
-    neither of the two says where the log starts."""
+    """Return the notes and whether they are on the disk. Missing notes are derived from the checkpoint, and
+    gaps from compactions older than the notes are accepted. Raises PartitionDamaged if neither the notes nor
+    the checkpoint have the log start."""
     notes = partition_notes.load(files, plan.directory)
     if notes is not None:
         return notes, True
@@ -142,7 +142,7 @@ def find_segments(
 def add_active_segment(segments: list[Segment], plan: OpenPlan, notes: PartitionNotes, log_end: int) -> None:
     """A log without a segment to append to gets one in memory; the file comes with the first append.
 
-    Nothing is appended to a segment behind which something was given up.
+    A segment that is followed by a given-up range is never appended to.
     """
     if segments and (segments[-1].base_offset == log_end or not notes.ends_with_loss(log_end)):
         return

@@ -35,7 +35,7 @@ class PartitionLog(LogStore):
         self.reader = LogReader(self)
 
     def update_config(self, config: TopicConfig) -> None:
-        """From now on these settings hold; what is unsynced is synced when flushing became strict."""
+        """Apply new settings. Unsynced data is synced if flushing has become strict."""
         self.config = config
         if config.flush_messages == 1 and self.durable_end < self.written_end:
             self.context.committer.mark_dirty(self.writer)

@@ -1,11 +1,11 @@
-"""What the segments of a partition cannot tell themselves, kept in its directory: `partition-notes`.
+"""The file `partition-notes` holds the facts about a partition that its segments do not show:
 
 - where the log starts: the checkpoint has it too, and either of them may get lost;
 - how far a compacted segment reaches, as its last records may be gone: any other gap in offsets is a loss;
-- what an operator has given up, because it was damaged: everybody who reads passes over it.
+- what an operator has given up, because it was damaged: readers skip it.
 
-An empty file, made with the directory, says that there is nothing to tell. Afterwards it is a framed file,
-replaced as a whole. It must not decide what a gap or a damage means. Blocking where it touches files.
+The file is created empty with the directory, which means that there are no notes. Later it is a framed file,
+replaced as a whole. The caller decides what a gap or damage means. File access blocks.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ NOTES_VERSION = 1
 
 NO_SEGMENT = -1
 CHECKED_BYTES = 64
-"""Of what was given up, enough to see that the file has been rewritten since."""
+"""Checksummed bytes of a given-up range. They are enough to notice that the file was rewritten."""
 
 _head = Struct(">qqII")
 _reach = Struct(">qq")
@@ -40,7 +40,7 @@ _log = logging.getLogger("rivven.log")
 
 @dataclass(frozen=True, slots=True)
 class GivenUp:
-    """Offsets `first_offset` up to `next_offset`, which nobody gets any more.
+    """Offsets `first_offset` up to `next_offset`, which readers skip.
 
     They were between two positions of the segment with this base offset; `NO_SEGMENT` when no file has them.
     """
@@ -56,18 +56,16 @@ class GivenUp:
 
 @dataclass(frozen=True, slots=True)
 class PartitionNotes:
-    """See the module."""
-
     log_start_offset: int = 0
     gaps_noted_from: int = 0
-    """Gaps below were left by compactions that noted nothing."""
+    """Gaps below this offset come from compactions that wrote no notes."""
     reaches: Mapping[int, int] = field(default_factory=dict)
-    """By the base offset of a compacted segment, the offset after the last one it stands for. A segment
-    that a follower wrote with gaps has its own base offset here: it explains no gap behind its last batch."""
+    """Maps the base offset of a compacted segment to the offset after the last one it covers. A segment that
+    a follower wrote with gaps has its own base offset here: it explains no gap behind its last batch."""
     given_up: tuple[GivenUp, ...] = ()
 
     def with_reach(self, base_offset: int, end_offset: int) -> PartitionNotes:
-        """A compacted segment is to stand for these offsets, in place of all that are there."""
+        """Note that one compacted segment covers these offsets and replaces all segments among them."""
         reaches = {
             base: end for base, end in self.reaches.items() if not base_offset <= base < end_offset
         } | {base_offset: end_offset}
@@ -92,7 +90,7 @@ class PartitionNotes:
         return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
     def without(self, rewritten: Iterable[int]) -> PartitionNotes:
-        """The files of these segments are others now, made of what could be read."""
+        """The notes after these segments were rewritten from their readable parts."""
         gone = set(rewritten)
         return dataclasses.replace(
             self, given_up=tuple(part for part in self.given_up if part.segment not in gone)
@@ -121,7 +119,7 @@ class PartitionNotes:
         return following <= max(self.past_given_up(reach), self.gaps_noted_from)
 
     def holes_in(self, base_offset: int, file: File) -> tuple[Hole, ...]:
-        """What to pass over in a segment's file, in order. Raises OSError."""
+        """The ranges to skip in a segment's file, in order. Raises OSError."""
         return tuple(
             sorted(
                 (part.start, part.end)
@@ -137,7 +135,7 @@ def check_of(file: File, position: int) -> int:
 
 
 def begin(files: Files, directory: str) -> None:
-    """For a directory with nothing in it. Raises OSError. Durable once the directory is synced."""
+    """Create the file in an empty directory. It is durable once the directory is synced. Raises OSError."""
     files.open(f"{directory}/{NOTES_NAME}", "create")
 
 
@@ -163,7 +161,7 @@ def save(files: Files, directory: str, notes: PartitionNotes) -> None:
 
 
 def save_if_possible(files: Files, directory: str, notes: PartitionNotes) -> None:
-    """For notes that the partition can do without today."""
+    """Try to save notes that the partition does not need yet."""
     try:
         save(files, directory, notes)
     except OSError as error:

@@ -1,9 +1,9 @@
 """The mark of a partition that never held a plain segment: an empty file, `never-plain`.
 
-It is made with the directory of a partition whose topic is encrypted, durably before the partition is used,
-and goes with the first plain segment, in the commit round that makes that segment's name durable; a recovery
-that finds a plain segment takes it away as well. What is in doubt, as the tail that a power failure left
-without its first page, counts as plain: erasure must not promise too much.
+It is created durably with the directory of an encrypted partition, before the partition is used. It is
+removed in the commit round that makes the first plain segment's name durable, or when recovery finds a plain
+segment. Doubtful data, such as a tail that lost its first page in a power failure, counts as plain, because
+erasure must not promise too much.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ MARK_NAME = "never-plain"
 
 
 def make_mark(files: Files, directory: str) -> None:
-    """For a directory with nothing in it. Raises OSError. Durable once the directory is synced."""
+    """Create the mark in an empty directory. It is durable once the directory is synced. Raises OSError."""
     files.open(f"{directory}/{MARK_NAME}", "create")
 
 
 def take_away(files: Files, directory: str) -> None:
-    """Raises OSError. Durable once the directory is synced."""
+    """Remove the mark. This is durable once the directory is synced. Raises OSError."""
     if files.exists(f"{directory}/{MARK_NAME}"):
         files.remove(f"{directory}/{MARK_NAME}")
 

@@ -19,7 +19,7 @@ from rivven.log.segment import Segment, base_offset_of, segment_path
 from rivven.log.segment_kind import headers_from
 
 SNAPSHOTS_KEPT = 2
-"""The newest two: one may turn out to lie beyond what a crash left of the log."""
+"""Two are kept, because after a crash the newest may lie beyond the end of the log."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -52,7 +52,7 @@ def restore_producers(
 
 
 def _discard_beyond(files: Files, directory: str, offsets: list[int], log_end: int) -> None:
-    """Durably, before anything is appended: a later crash must not bring one back for other batches."""
+    """Remove snapshots beyond the end durably before any append, so that no crash can restore them."""
     while offsets and offsets[-1] > log_end:
         files.remove(segment_path(directory, offsets.pop(), "snapshot"))
     files.sync_directory(directory)

@@ -47,7 +47,7 @@ class SequenceRefused(RivvenError):
 
 
 class Producers:
-    """Producer id -> entry, least recently active first. At most `maximum` ids; the oldest gives way."""
+    """Producer id -> entry, least recently active first. At most `maximum` ids; the oldest is evicted."""
 
     __slots__ = ("_entries", "maximum")
 

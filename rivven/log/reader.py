@@ -27,21 +27,21 @@ from rivven.records.batch import BatchHeader
 from rivven.records.unreadable import RecordsUnreadable
 
 LOOP_BYTES_MAX = 1 << 20
-"""Read at most this much in one turn of the loop: copying it takes some 0.3 ms."""
+"""Most bytes read in one loop iteration. Copying them takes about 0.3 ms."""
 LOOP_FRAMES_MAX = 128
-"""Frames opened in one turn of the loop, some 3 us each beside their bytes."""
+"""Most frames decrypted in one loop iteration. Each takes about 3 us plus the time for its bytes."""
 THREAD_FRAMES_MAX = 512
 """Frames opened by one job of a reader thread, which holds the interpreter about 3 us for each."""
 LOOP_SEGMENTS_MAX = 4
-"""Segments looked into in one turn: compaction leaves empty ones, a thread walks over many of them."""
+"""Most segments searched in one loop iteration. A thread walks longer runs that compaction left empty."""
 _Read = Callable[[int, int, ReadRequest, int], SegmentRead | None]
 RETRIES_MAX = 5
 """Reads repeated because a segment was replaced: one compaction replaces a segment once."""
 
 
 SKIPPED_BATCHES_MAX = 100
-"""Batches opened for one lookup: only unreadable ones, bounds inside a batch and segments whose headers name
-wrong times make it more than one; of those the index leaves a few kilobytes."""
+"""Most batches opened for one lookup. More than one is needed only for unreadable batches, bounds inside a
+batch, or wrong timestamps in headers, where the index narrows the search to a few kilobytes."""
 
 Place = tuple[int, int, int]
 T = TypeVar("T")
@@ -112,7 +112,7 @@ class LogReader:
     async def read_cold(
         self, offset: int, max_bytes: int, upper_bound: int, *, at_least_one: bool
     ) -> ReadResult:
-        """Like `read`, from the disk if need be."""
+        """Like `read`, from the disk if necessary."""
         self._readable(offset)
         if offset >= upper_bound:
             return ReadResult([], 0, offset, offset)
@@ -317,7 +317,7 @@ def _reader(
 
 
 def _around(holes: Sequence[Hole], find: _Read) -> _Read:
-    """The same for a segment of which parts were given up."""
+    """Wrap a segment's reader so that it skips the given-up ranges."""
 
     def find_between(position: int, end: int, request: ReadRequest, indexed: int) -> SegmentRead | None:
         for start, stop in parts_between(position, end, holes):
@@ -330,7 +330,7 @@ def _around(holes: Sequence[Hole], find: _Read) -> _Read:
 
 
 def _distrust(context: LogContext, loaded: LoadedLog, segment: Segment) -> None:
-    """Forget an index that lied; the next use rebuilds it. The active segment goes on with an empty one."""
+    """Drop a wrong index; the next use rebuilds it. The active segment continues with an empty one."""
     context.log_error(f"{segment.data.path}: its index is wrong")
     context.index_memory.drop(segment)
     segment.index = SegmentIndex() if segment is loaded.active else None
@@ -461,7 +461,7 @@ def _check_time(context: LogContext, segment: Segment, index: SegmentIndex, entr
 
 
 def _ensure_index(context: LogContext, segment: Segment, interval: int) -> SegmentIndex:
-    """The index; kept by the caller, as the memory it is in may be taken back at any time."""
+    """Return the index. The caller must keep the reference, as the cache may evict it at any time."""
     index = segment.index
     if index is None or segment.max_timestamp == UNKNOWN_TIMESTAMP:
         index = load_index(context.files, context.cache, segment, interval)

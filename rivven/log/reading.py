@@ -17,11 +17,11 @@ ReadAt = Callable[[int, int], Buffer | None]
 """read(size, position): fewer bytes at the end of what is there; None when it would block."""
 
 READ_BYTES_MIN = 16 << 10
-"""Least read at once: finding the batch of an offset costs up to an index interval and a header."""
+"""The smallest read. Finding the batch of an offset takes up to an index interval and a header."""
 
 
 class IndexWrong(Exception):
-    """An index points to something else than it says: it has to be rebuilt from the batches."""
+    """An index entry does not match its batch, so the index must be rebuilt from the batches."""
 
 
 _frame = Struct(">qi11xi")
@@ -32,7 +32,7 @@ _LENGTH_MIN = 49
 
 
 class ReadResult(NamedTuple):
-    """Whole batches as buffers, in order. Empty: size 0 and both offsets the one that was asked for."""
+    """Whole batches as buffers, in order. An empty result has size 0 and the requested offset twice."""
 
     buffers: list[Buffer]
     size: int
@@ -65,10 +65,10 @@ def read_batches(
 ) -> SegmentRead | None:
     """Read batches from the one containing or following `request.offset`, scanning forward from `position`.
 
-    `end` is where the segment's bytes end, `limit` the most to read at once, `indexed` the last offset of
-    the batch at `position` if an index said so (-1 otherwise). None when it would block, or need more than
+    `end` is where the segment's bytes end, `limit` the most to read at once, `indexed` the last offset of the
+    batch at `position` if an index said so (-1 otherwise). None when it would block, or need more than
     `limit` for one batch. Raises BatchDamaged when there is no batch where one must be, IndexWrong when the
-    index lied.
+    index is wrong.
     """
     offset = request.offset
     chunk_bytes = max(request.max_bytes, READ_BYTES_MIN)
@@ -101,7 +101,7 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
 def _take(
     read: ReadAt, chunk: Buffer, at: int, chunk_position: int, request: ReadRequest, limit: int
 ) -> SegmentRead | None:
-    """The first batch is at `at` in the chunk: as many as fit, at least one if so asked."""
+    """Take as many batches as fit, from position `at` in the chunk; at least one if requested."""
     base, length, delta = _frame.unpack_from(chunk, at)
     size = length + _LENGTH_AFTER
     position = chunk_position + at

@@ -1,13 +1,12 @@
 """Opening a partition's directory after a clean shutdown (`open_clean`) or after a crash (`recover`).
 
-Below the durable end, which is noted with every commit round, every byte was synced and possibly
-acknowledged: what is damaged or missing there is refused, with file and position, and takes this partition
-offline. At or after it the log is cut at the first batch that is not whole, intact and next in order, even if
-valid ones follow, because pages reach the disk in any order; what is cut is kept beside the log, and the
-leader epoch rises. Where the note is lost, whatever is whole counts as durable. Segments below the recovery
-point are not read, but for the end of each, which has to meet the next one. Indexes of what is scanned are
-rebuilt. Sealed segments are walked by their frames' lengths and checksums, without a key. Blocking: start-up
-or a thread.
+Every commit round records the durable end. Bytes below it were synced and may be acknowledged, so damage or
+loss there takes the partition offline and is reported with file and position. From the durable end on, the
+log is cut at the first batch that is incomplete, damaged or out of order, even if valid ones follow, because
+pages reach the disk in any order. The cut bytes are kept beside the log, and the leader epoch rises. If the
+durable end is lost, every whole batch counts as durable. Below the recovery point only the end of each
+segment is read, which must meet the next segment. Scanned segments get new indexes. Sealed segments are
+walked by frame lengths and checksums, without a key. The calls block, so they run at start-up or on a thread.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
     notes, noted = notes_of(files, plan, names)
     size = sum(files.size(f"{directory}/{name}") for name in names if base_offset_of(name) is not None)
     segments = find_segments(files, plan, names, saved.log_start_offset, notes)
-    # What an operator gave up since is still in the files, and counted then.
+    # Ranges that an operator gave up later are still in the files and were counted at the shutdown.
     if saved.size_bytes not in (size, sum(segment.written_position for segment in segments)):
         reason = f"holds {size} bytes, {saved.size_bytes} at the last shutdown"
         raise PartitionDamaged(directory, 0, reason)
@@ -76,7 +75,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
 
 
 def recover(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
-    """Open what a crash left. Raises PartitionDamaged when durable bytes are lost or wrong, and OSError."""
+    """Open a log after a crash. Raises PartitionDamaged when durable bytes are lost or wrong, and OSError."""
     return _Recovery(files, cache, plan).run()
 
 
@@ -105,7 +104,7 @@ class _Recovery:
         self._check_beginning(segments)
         new = any(segment.base_offset >= self._point and segment.written_position for segment in segments)
         if (new or cut_names(self._names)) and not self._plan.synced:
-            # The next crash must not take a segment that is believed, or bring back one that was cut.
+            # The next crash must not lose an accepted segment or bring back one that was cut.
             self._files.sync_directory(self._directory)
         kept, log_end = self._scan_tail(segments)
         log_end = self._notes.past_given_up(log_end)
@@ -162,8 +161,8 @@ class _Recovery:
             raise PartitionDamaged(segments[0].data.path, 0, reason)
 
     def _was_durable(self, offset: int, following: list[Segment], position: int = 0) -> bool:
-        """Whether what is damaged or missing at an offset was synced, by the note, or else by what is whole
-        behind it: from a position in the first of these segments on."""
+        """Whether the damaged or missing data at an offset was synced. If the durable end is unknown, whole
+        batches after the given position in the first of these segments count as proof."""
         if self._durable_end is not None:
             return offset < self._durable_end
         for segment in following:
@@ -234,7 +233,7 @@ class _Recovery:
         if damage is None:
             expected, damage = self._scan(segment, file, size, expected, until=self._point)
         if damage is None:
-            # What a failed sync left only in memory must not be taken for stored: the rest comes from disk.
+            # After a failed sync the page cache may hold unstored data, so read the rest from disk.
             file.forget_cached(segment.end_position)
             expected, damage = self._scan(segment, file, size, expected, until=None)
             if damage is None and size and segment.end_position == 0:
@@ -249,8 +248,8 @@ class _Recovery:
         return expected, damage is not None
 
     def _learn_kind(self, segment: Segment, size: int) -> BatchDamaged | None:
-        """Plain or sealed; a header that is damaged, as a batch would be. Raises PartitionDamaged for one
-        that is whole and wrong: nothing a crash leaves."""
+        """Find out whether the segment is sealed. A damaged header is treated like a damaged batch. Raises
+        PartitionDamaged for a header that is whole but wrong, which no crash can cause."""
         try:
             sealed = learn(self._cache, segment) if size else None
         except PlainRefused as refused:
@@ -314,7 +313,7 @@ class _Recovery:
         file.sync()
 
     def _put_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:
-        """Segments at and after a cut: they stay whole under another name."""
+        """Keep the segments at and after a cut whole, under other names."""
         for segment in segments:
             if self._files.size(segment.data.path):
                 self._raise_epoch(kept, log_end)
@@ -324,7 +323,7 @@ class _Recovery:
         self._remove(segments)
 
     def _remove(self, segments: list[Segment]) -> None:
-        """Take away the files of segments, as far as they are still there."""
+        """Remove the files of these segments that still exist."""
         for segment in segments:
             self._cache.drop(segment.data)
             for path in (segment.data.path, *index_paths(segment)):
@@ -334,7 +333,7 @@ class _Recovery:
             self._files.sync_directory(self._directory)
 
     def _write_indexes(self, kept: list[Segment]) -> None:
-        """Closed segments get their rebuilt indexes on disk; the active one's stale files go."""
+        """Save the rebuilt indexes of closed segments, and remove the active segment's stale ones."""
         for segment in kept:
             if segment.index is None:
                 continue
@@ -351,7 +350,7 @@ class _Recovery:
                 save_index(self._files, paths, contents)
 
     def _raise_epoch(self, kept: list[Segment], log_end: int) -> None:
-        """Durably, BEFORE anything is cut: a crash in between must not leave a cut log in its old epoch."""
+        """Raise the epoch durably BEFORE cutting, so that no crash leaves a cut log in its old epoch."""
         if self._risen is not None:
             return
         epochs = self._load_epochs(kept)

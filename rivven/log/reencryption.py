@@ -1,8 +1,8 @@
-"""The background task that puts a topic's old segments under its newest key, plain ones too.
+"""The background task that rewrites a topic's old segments, plain ones too, under its newest key.
 
-What is left to do is what the segments themselves say, so a crash at any moment costs the segment under way
-and nothing else. Copying happens in a worker process, part by part at a bounded pace; the log puts each
-finished segment in place. It must not make keys, and never writes in plain.
+The segments themselves show what is left to do, so a crash loses only the work on the current segment.
+Copying happens in a worker process, part by part at a bounded pace; the log puts each finished segment in
+place. It must not make keys, and never writes plaintext.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from rivven.log.sealing import SegmentHeader
 from rivven.log.threads import on_worker
 
 PART_BYTES = 16 << 20
-"""Copied by one job: a fraction of a second, so that compaction in the same worker process does not wait."""
+"""Bytes per job. They take less than a second, so compaction in the same worker process is not held up."""
 PART_BYTES_MIN = 64 << 10
-"""At a slow pace parts are what one second allows, but never less than this: each costs two opened files."""
+"""At a low rate a part is one second's bytes, but at least this, because each part opens two files."""
 ROUND_SECONDS = 5.0
-"""Between two looks at topics that could not be finished: a partition busy with compaction, or paused."""
+"""Interval between retries of topics with a partition that was being compacted or was paused."""
 FAILURE_PAUSE_MS = 60_000
 FAILURE_PAUSE_MS_MAX = 16 * FAILURE_PAUSE_MS
 """How long a partition is left alone after a failure, doubled with each further one: a full disk or a key
@@ -56,7 +56,7 @@ class ReencryptionKeys(RewritingKeys, MarkKeys, Protocol):
     """What re-encryption needs of the keys (`keys.topic_keys.TopicKeys`)."""
 
     def newest(self, topic_id: UUID) -> bytes | None:
-        """Id of the topic key of new segments, None when there is none at hand."""
+        """The id of the topic key for new segments, or None if no key is available."""
         ...
 
     def rewriting(self) -> list[UUID]:
@@ -78,7 +78,7 @@ class ReencryptionKeys(RewritingKeys, MarkKeys, Protocol):
 
 @dataclass(slots=True)
 class Progress:
-    """How far a topic is, in bytes as stored. `problem` says why it stands still, "" while it moves."""
+    """A topic's progress in stored bytes. `problem` says why it is stalled, and is "" otherwise."""
 
     done_bytes: int = 0
     left_bytes: int = 0
@@ -104,9 +104,9 @@ class _Pause(NamedTuple):
 
 
 class Reencryptor:
-    """Belongs to the event loop. `logs` is asked anew each round and must name every partition of the broker,
-    also those that are offline. `claims` is shared with the compactor, see there: compaction of a partition
-    waits for its re-encryption."""
+    """Belongs to the event loop. `logs` is called in each round and must name every partition of the broker,
+    also those that are offline. `claims` is shared with the compactor, so compaction of a partition waits for
+    its re-encryption."""
 
     def __init__(
         self,
@@ -128,14 +128,14 @@ class Reencryptor:
         self._pause = pause
         self._asked = asyncio.Event()
         self._asking = asyncio.Lock()
-        """A wish that comes while the one before is being crossed off must not be crossed off with it."""
+        """Keeps a new request from being cleared together with the one that is just finishing."""
         self._progress: dict[UUID, Progress] = {}
         self._damaged: dict[PartitionKey, str] = {}
         self._paused: dict[PartitionKey, _Pause] = {}
         self.totals = ReencryptionTotals()
 
     def progress(self, topic_id: UUID) -> Progress | None:
-        """How far the topic is; None unless its re-encryption was asked for since the start or before it."""
+        """The topic's progress, or None unless re-encryption was requested since or before the start."""
         return self._progress.get(topic_id)
 
     async def request(self, topic_id: UUID) -> Progress:
@@ -153,7 +153,7 @@ class Reencryptor:
         return progress
 
     async def run(self) -> None:
-        """Work off what was asked for, for ever. Cancel to stop."""
+        """Process the requests until cancelled."""
         while True:
             self._asked.clear()
             await self.run_round()
@@ -162,7 +162,7 @@ class Reencryptor:
                     await self._asked.wait()
 
     async def run_round(self) -> None:
-        """Take every topic as far as it goes now."""
+        """Advance every topic as far as is possible now."""
         topics = self._keys.rewriting()
         for topic_id in topics:
             await self._reencrypt_topic(topic_id)
@@ -218,7 +218,7 @@ class Reencryptor:
         return _Pause(self._clock.now_ms() + length, length, reason)
 
     async def _survey(self, topic_id: UUID, progress: Progress) -> bool:
-        """Count what is done and left; whether nothing is left and every partition could be looked at."""
+        """Count the progress. Return whether nothing is left and every partition could be checked."""
         done = left = 0
         problem = ""
         for log in self._logs_of(topic_id):
@@ -237,8 +237,7 @@ class Reencryptor:
         return not left and not problem
 
     async def _finish(self, topic_id: UUID, progress: Progress) -> None:
-        """Forget keys that no file of this topic names any more, have plain segments refused from now on,
-        then cross off the wish."""
+        """Forget the topic's unused keys, refuse plain segments from now on, then clear the request."""
         try:
             async with self._asking:
                 forgotten = await self._forget_keys(topic_id, progress)
@@ -255,10 +254,10 @@ class Reencryptor:
         _log.info("topic %s is re-encrypted: %d bytes; %d old keys forgotten", topic_id, done, forgotten)
 
     async def _forget_keys(self, topic_id: UUID, progress: Progress) -> int | None:
-        """How many keys were forgotten; None when something under an old one came up after all.
+        """Return how many keys were forgotten, or None if data under an old key was found after all.
 
-        Order: old keys first, as nothing begins to use them any more; then wait for what is being written
-        under them; then look.
+        The order matters. List the old keys first, as no new segment uses them. Then wait for the writes
+        under them, and only then check the files.
         """
         older = self._keys.older(topic_id)
         logs = self._logs_of(topic_id)
@@ -275,8 +274,7 @@ class Reencryptor:
         return len(unused)
 
     async def _mark(self, topic_id: UUID) -> bool:
-        """Have a plain segment taken for a forged one, unless the topic may have some again; False: not
-        yet."""
+        """Mark the topic as only sealed, unless it allows plain segments again. False means not yet."""
         logs = self._logs_of(topic_id)
         if not all(log.config.encryption_enabled for log in logs) or self._keys.only_sealed(topic_id):
             return True
@@ -313,7 +311,7 @@ class Reencryptor:
         """Bring the saved recovery point to the end of the last closed segment."""
         await log.writer.flush(log.log_end_offset)
         context = log.context
-        await on_worker(context.threads, context.janitor, _nothing)  # behind the writing of its index
+        await on_worker(context.threads, context.janitor, _nothing)  # wait until its index is written
         await context.checkpoints.save(log)
         log.check_usable()
 
@@ -400,14 +398,14 @@ class Reencryptor:
         return await on_worker(context.threads, context.readers, job) if segments else []
 
     def _is_current(self, log: PartitionLog, header: SegmentHeader | None) -> bool:
-        """Whether a segment with this header is as a new one would be, or plain in a topic that is."""
+        """Whether the segment is sealed like a new one, or is plain in an unencrypted topic."""
         if header is None:
             return not log.config.encryption_enabled
         return header.topic_key_id == self._keys.newest(log.topic_id)
 
 
 def _nothing() -> None:
-    """Waiting for a worker to come to this is waiting for what was before it."""
+    """An empty job. Waiting for it waits for all earlier jobs of the worker."""
 
 
 def _remove_if_there(files: Files, path: str) -> None:

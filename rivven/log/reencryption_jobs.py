@@ -1,8 +1,7 @@
 """Re-encryption as jobs of a worker process: one part of a segment after another under a new data key.
 
-A job holds nothing between two parts: where the next one goes on is in its arguments, so that a lost worker
-costs one part. Records stay as they are; only a header that names a wrong time is put right. Values are plain
-(see `worker_jobs`).
+A job keeps no state. Its arguments say where to continue, so a lost worker costs one part. Records stay as
+they are; only a wrong timestamp in a header is corrected. Values are plain (see `worker_jobs`).
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ def copy_part(
 ) -> tuple[int, int]:
     """Copy about `size` bytes of batches, at least one, from `position` of a segment to the target's end.
 
-    `written` is how long the target is; 0 creates it. Returns where the next part begins in both, the target
-    durable up to there: the source is done when that is its size. Raises CorruptMessage, StorageFailed and
-    OSError.
+    `written` is how long the target is; 0 creates it. Returns where the next part begins in both files. The
+    target is durable up to there, and the copy is done at the source's size. Raises CorruptMessage,
+    StorageFailed and OSError.
     """
     file = files.open(target.path, "write" if written else "new")
     writer = SegmentWriter(file, seal_for(target), written)

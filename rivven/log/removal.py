@@ -1,8 +1,8 @@
 """Creating and removing partition directories durably.
 
-A removed directory is renamed first, which is the moment that counts, and emptied later; a start finishes
-what a crash left. The rename runs on the commit thread, so that no round syncs a directory under a name that
-is gone.
+A removed directory is renamed first, which commits the removal, and emptied later; a start finishes what a
+crash left. The rename runs on the commit thread, so that no round syncs a directory under a name that is
+gone.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Names:
         self._path = path
         self._rounds = 0
         self.new: set[str] = set()
-        """Directories made with something in them that no round has begun to sync."""
+        """New directories with content that no round has begun to sync."""
 
     def begin_sync(self) -> SyncPlan:
         new, self.new = self.new, set()
@@ -43,7 +43,7 @@ class Names:
         self._rounds += 1
 
     async def durable(self, context: LogContext) -> None:
-        """Return once the round this was marked dirty for has ended, well or not."""
+        """Wait until the round that includes these names has succeeded or failed."""
         rounds = self._rounds
         context.committer.mark_dirty(self)
         while self._rounds == rounds:

@@ -1,8 +1,8 @@
-"""What is lost of a partition, found offline, and noting it as given up (`rivven log repair`).
+"""Finds the lost parts of a partition offline and records them as given up (`rivven log repair`).
 
-A partition that misses acknowledged records stays offline until somebody decides. Giving up moves no byte:
-the partition's notes say which part of a file, or which offsets, everybody who reads passes over. Blocking,
-for a stopped broker.
+A partition that lacks acknowledged records stays offline until an operator decides. Giving up moves no data:
+the partition's notes list the file ranges or offsets that readers skip. The calls block, and the broker must
+be stopped.
 """
 
 from __future__ import annotations
@@ -43,15 +43,15 @@ class Loss(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What the broker noted of a partition outside its directory. `log_start_offset` -1: nothing."""
+    """What is recorded about a partition outside its directory. `log_start_offset` is -1 if unknown."""
 
     log_start_offset: int
     durable_end: int | None
-    """None: nothing tells, so whatever is whole counts."""
+    """None if it is unknown. Every whole batch then counts as durable."""
 
 
 def known_of(files: Files, root: str, partition: str) -> Known:
-    """From the files of a data directory. Raises FramedFileDamaged, FormatTooNew and OSError."""
+    """Read what the data directory records. Raises FramedFileDamaged, FormatTooNew and OSError."""
     key = _key_of(partition)
     path = f"{root}/{CHECKPOINT_NAME}"
     found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
@@ -65,7 +65,7 @@ def known_of(files: Files, root: str, partition: str) -> Known:
 
 
 def _key_of(partition: str) -> PartitionKey:
-    """By the name of its directory."""
+    """The partition's key, taken from the name of its directory."""
     topic_id, _, number = partition.rpartition("-")
     return UUID(topic_id), int(number)
 
@@ -84,7 +84,7 @@ def find_losses(files: Files, directory: str, notes: PartitionNotes, durable_end
 
 
 def whole_segment(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
-    """Giving up a segment with all that is in it. Raises OSError."""
+    """The loss from giving up a whole segment. Raises OSError."""
     path = segment_path(directory, base)
     file = files.open(path, "read")
     bases = sorted(offset for name in files.list(directory) if (offset := base_offset_of(name)) is not None)
@@ -94,8 +94,8 @@ def whole_segment(files: Files, directory: str, base: int, durable_end: int | No
 
 
 def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
-    """Giving up one batch that is whole, for instance because nobody can read its records. Raises
-    BatchDamaged where none begins, and OSError."""
+    """The loss from giving up one whole batch, for example one with unreadable records. Raises BatchDamaged
+    if no batch begins there, and OSError."""
     path = segment_path(directory, base)
     file = files.open(path, "read")
     sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
@@ -140,13 +140,13 @@ class Repair:
         self._lock.release()
 
     def name_start(self, log_start: int) -> None:
-        """Where the log of the one partition starts, which nothing tells any more. Raises ValueError."""
+        """Set the log start of a single partition that has lost it. Raises ValueError."""
         if len(self._partitions) != 1:
             raise ValueError("a log start is named for one partition: give its directory")
         self._log_start = log_start
 
     def losses(self, position: int | None) -> list[Loss]:
-        """What giving up would cost; with a position the batch there, whatever is wrong with it."""
+        """List the losses. With a position, the loss is the batch there, whatever is wrong with it."""
         for partition in self._partitions:
             directory = f"{self._root}/partitions/{partition}"
             known = known_of(self._files, self._root, partition)
@@ -172,7 +172,7 @@ class Repair:
                     f"{directory}: where its log starts is not known; name it with --log-start"
                     f" ({first} unless records were deleted later)"
                 )
-            # What older versions compacted left gaps that nothing explains.
+            # Compaction by older versions left gaps without notes.
             notes = PartitionNotes(log_start, max(bases, default=0) if COMPACTION_NAME in names else 0)
         elif self._log_start is not None:
             raise ValueError(f"{directory}: its notes say that the log starts at {notes.log_start_offset}")
@@ -186,7 +186,7 @@ class Repair:
         )
 
     def give_up(self) -> None:
-        """Note it, durably. Raises OSError."""
+        """Durably record the losses as given up. Raises OSError."""
         for directory, notes, losses in self._found:
             if losses or self._log_start is not None:
                 parts = (*notes.given_up, *(loss.part for loss in losses))
@@ -194,7 +194,7 @@ class Repair:
                 partition_notes.save(self._files, directory, noted)
 
     def remove_cut(self) -> None:
-        """Remove what recoveries have put aside, and what counts it. Raises OSError."""
+        """Remove the files that recovery has put aside, and their recorded size. Raises OSError."""
         ends = load_or_begin(self._files, f"{self._root}/{ENDS_NAME}", [])
         for directory, _, _ in self._found:
             for name in cut_names(self._files.list(directory)):
@@ -222,7 +222,7 @@ class _Search:
         self.losses: list[Loss] = []
 
     def segment(self, base: int, following: int | None) -> bool:
-        """Look through one segment. False: what follows was never acknowledged, and recovery cuts it."""
+        """Search one segment. Return False if the rest was never acknowledged, so that recovery cuts it."""
         path = segment_path(self._directory, base)
         file = self._files.open(path, "read")
         size = file.size()

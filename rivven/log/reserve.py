@@ -1,11 +1,11 @@
-"""The last blocks of a disk, kept for what makes room on it.
+"""Reserves the last blocks of a disk for the operations that free space on it.
 
-Deleting topics or records, shorter retention and retention itself write before they free anything: a
-checkpoint, the metadata, their audit lines, names. So a file holds blocks for twice the checkpoint and 1 MiB.
-What finds no room gets some of them and goes on, piece by piece, as others may be filling the disk too. Until
-the reserve is whole again no records are taken: they would eat what is meant for their own deletion.
+Deleting topics or records, shortening retention and retention itself must write before they free anything: a
+checkpoint, metadata, audit lines and names. A file therefore holds twice the checkpoint's size plus 1 MiB. A
+write that finds no room gets these blocks in small pieces, as other programs may be filling the disk too.
+Records are refused until the reserve is refilled, or they would use the space needed to delete them.
 
-Driver over the file seam, for any thread.
+All disk access goes through `Files`. Any thread may call.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ CHECKPOINTS: Final = 2
 BYTES_MIN: Final = 1 << 20
 
 PIECE_BYTES: Final = 64 << 10
-"""Given back beyond what is written: a file system needs blocks for names and maps, too."""
+"""Freed in addition to the written bytes, because a file system also needs blocks for names and maps."""
 
 AHEAD_BYTES: Final = 512 << 10
-"""Some 800 audit lines, or thousands of changes of the metadata."""
+"""Enough for about 800 audit lines, or thousands of metadata changes."""
 
 WITHOUT: Final = (".index", ".timeindex", ".snapshot", ".cleaned", ".swap")
-"""Names of files that have to do without the reserve: they are made again from the records at any time."""
+"""Files that may not use the reserve, because they can be rebuilt from the records at any time."""
 
 T = TypeVar("T")
 _log = logging.getLogger("rivven.log")
 
 
 class DiskReserve:
-    """The reserve of the disk that `root` is on. `checkpoint`: the file there that decides about its size;
-    `entropy(n)` gives n random bytes."""
+    """The reserve of the disk that `root` is on. Its size depends on the file `checkpoint`; `entropy(n)`
+    gives n random bytes."""
 
     def __init__(self, files: Files, root: str, checkpoint: str, entropy: Callable[[int], bytes]) -> None:
         self._files = files
@@ -51,21 +51,21 @@ class DiskReserve:
         self._entropy = entropy
         self._lock = threading.Lock()
         self.full = False
-        """The disk had no room, and there is not yet as much free again as the reserve has."""
+        """The disk ran full, and its free space has not yet returned to the size of the reserve."""
         self.became_full: Callable[[], None] = lambda: None
         """Called on whatever thread notices, before the first block is lent."""
         self.was_used: Callable[[], None] = lambda: None
-        """Called on whatever thread used it, with what is left of that free."""
+        """Called on the thread that used the reserve, while the unused freed blocks are still free."""
         self.served: set[str] = set()
-        """Directories of partitions whose records may use it too: audit lines."""
+        """Directories of the partitions that hold audit lines. Their records may use the reserve too."""
 
     @property
     def is_whole(self) -> bool:
-        """Whether it is as large as it has to be now. Two calls of the system."""
+        """Whether the reserve has its required size. This takes two system calls."""
         return self._size(self._path) >= self._wanted()
 
     def lend(self, path: str, needed: int) -> bool:
-        """Free blocks for `needed` bytes at `path`; False when it is elsewhere or there are not so many."""
+        """Free `needed` bytes for `path`; False if it is on another disk or the reserve is too small."""
         if self._files.disk_of(path) != self._files.disk_of(self._root):
             return False
         with self._lock:
@@ -86,12 +86,12 @@ class DiskReserve:
             self._notice()
 
     def refill(self) -> None:
-        """Take what is missing, as far as there is room. Blocks for some milliseconds."""
+        """Grow the reserve to its size, as far as there is room. Blocks for a few milliseconds."""
         try:
             if not self.is_whole:
                 with self._lock:
                     file = self._fill()
-                file.sync()  # where blocks are only chosen then, this says whether there are any
+                file.sync()  # some file systems allocate blocks, and so fail, only on sync
             room = self._files.free_bytes(self._root)
         except OSError as error:
             if error.errno not in NO_SPACE:
@@ -121,7 +121,7 @@ class DiskReserve:
             self.became_full()
 
     def _wanted(self) -> int:
-        """In whole pieces, so that it seldom changes."""
+        """The required size, rounded to whole pieces so that it seldom changes."""
         return BYTES_MIN + (1 + CHECKPOINTS * self._size(self._checkpoint) // PIECE_BYTES) * PIECE_BYTES
 
     def _size(self, path: str) -> int:
@@ -131,7 +131,7 @@ class DiskReserve:
             return 0
 
     def room_for(self, path: str, needed: int, step: Callable[[], T]) -> T:
-        """Do a step that changes nothing when it fails, out of the reserve if need be. Raises OSError."""
+        """Do a step that changes nothing when it fails, using the reserve if necessary. Raises OSError."""
         lent = False
         try:
             while True:
@@ -147,21 +147,21 @@ class DiskReserve:
 
 
 class Ahead:
-    """Blocks behind the end of a file that only grows. On a full disk it goes on without asking for any, as
-    others who fill the disk may be faster to get those. Gone when the file is truncated."""
+    """Blocks preallocated after the end of an append-only file. On a full disk the file then need not compete
+    with other programs for free blocks. Truncating the file releases them."""
 
     def __init__(self) -> None:
         self._until = 0
 
     def keep(self, file: File, end: int) -> None:
-        """The file ends here now."""
+        """Keep blocks allocated after the file's new end."""
         if self._until - end < AHEAD_BYTES // 2 and file.allocate(end, AHEAD_BYTES):
             self._until = end + AHEAD_BYTES
 
 
 class ReservedFiles:
-    """The same `Files`, but what finds no room gets it from the reserve: names, and with `contents`, or in a
-    partition that is served, what is written too."""
+    """Wraps `Files` so that changes of names use the reserve on a full disk. Writes use it too if `contents`
+    is set or their partition is in `served`."""
 
     def __init__(self, files: Files, reserve: DiskReserve, *, contents: bool = True) -> None:
         self._files = files

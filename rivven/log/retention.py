@@ -30,7 +30,7 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
         raise OffsetOutOfRange(f"offset {offset} is not in {log.log_start_offset}..{log.committed_end}")
     log.advance_start(offset)
     if offset == log.log_end_offset and loaded.active.end_position and not loaded.replacing:
-        # Nothing is left in the active segment, which may be all there is: it goes like the others.
+        # The active segment, possibly the only one, has no live records left and is removed too.
         with suppress(StorageFailed):
             log.writer.roll(log.context.clock.now_ms())
     await log.save_start()
@@ -57,7 +57,7 @@ async def delete_expired(log: PartitionLog, now_ms: int) -> int:
 
 
 def _surely_nothing(log: PartitionLog, now_ms: int) -> bool:
-    """Without opening the log: nothing is old enough and there is not too much. Producers wait for its
+    """Whether nothing is due by age or size, judged without opening the log. Its producers expire after its
     next use."""
     if log.loaded is not None:
         return False
@@ -72,7 +72,7 @@ def _surely_nothing(log: PartitionLog, now_ms: int) -> bool:
 
 
 async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
-    """The largest timestamps of the oldest segments, up to the first that is young or all of a few."""
+    """Load the largest timestamps of a few of the oldest segments, up to the first unexpired one."""
     if log.config.retention_ms < 0:
         return
     unknown = [segment for segment in loaded.segments if segment.max_timestamp == UNKNOWN_TIMESTAMP]
@@ -113,7 +113,7 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int) -> int:
         if end > log.committed_end or not (too_old or too_much):
             break
         if segment is loaded.active:
-            # By size alone the active segment stays, as Kafka's does.
+            # As in Kafka, the size limit alone never removes the active segment.
             if not too_old or segment.end_position == 0:
                 break
             try:

@@ -1,9 +1,9 @@
-"""Reading closed segments batch by batch and writing a new one, plain or sealed: what a worker process needs.
+"""Reads closed segments batch by batch and writes a new one, plain or sealed, in a worker process.
 
-Compaction and re-encryption stand on it. Every batch is checked before it is believed, a sealed one by the
-CRC-32C of its frame, by its key and by its own CRC; damage is CorruptMessage with file and position. The new
-segment is another incarnation under another data key. It must not know where keys come from or decide what a
-new segment holds.
+Compaction and re-encryption use it. Every batch is checked before it is used, a sealed one by the CRC-32C of
+its frame, by its key and by its own CRC; damage is CorruptMessage with file and position. The new segment is
+another incarnation under another data key. It must not know where keys come from or decide what a new segment
+holds.
 """
 
 from __future__ import annotations
@@ -43,8 +43,7 @@ POSITION_MAX = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A closed segment to read, in a form whose fields cross to a worker. `key` is the data key of a sealed
-    one."""
+    """A closed segment to read. Its fields can be sent to a worker. `key` is the data key if it is sealed."""
 
     base_offset: int
     end_offset: int
@@ -56,7 +55,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The file to write, in a form whose fields cross to a worker; header and data key when it is sealed."""
+    """The file to write, with header and data key if it is sealed. Its fields can be sent to a worker."""
 
     path: str
     header: bytes | None = None
@@ -81,7 +80,7 @@ def read_batches(file: File, source: Source, position: int = 0) -> Iterator[Read
         position = max(position, SEGMENT_HEADER_BYTES)
     clear = HEADER_BYTES if seal is None else FRAME_CLEAR_BYTES
     window = memoryview(b"")
-    start = 0  # of the window, in the file
+    start = 0  # the window's position in the file
     while (position := past_holes(position, source.holes)) < source.size_bytes:
         left = source.size_bytes - position
         if start + len(window) - position < min(clear, left):
@@ -146,7 +145,7 @@ def seal_for(target: Target) -> Seal | None:
 
 
 class SegmentWriter:
-    """Appends batches to one new file, sealed when `seal` is given. `position` is where it goes on."""
+    """Appends batches to one new file at `position`, and seals them if `seal` is given."""
 
     def __init__(self, file: File, seal: Seal | None = None, position: int = 0) -> None:
         self._file = file

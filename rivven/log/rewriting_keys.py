@@ -43,7 +43,7 @@ class RewritingKeys(Protocol):
         ...
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic has no plain segment: one that is found was put there by somebody."""
+        """Whether the topic has only sealed segments, so that a plain one is a forgery."""
         ...
 
 
@@ -81,7 +81,7 @@ def source_fields(
 
 
 def forged(segment: ClosedSegment) -> CorruptMessage:
-    """A plain segment of a topic that has none: nothing of it is believed, nor sealed by rewriting it."""
+    """The error for a plain segment in an only-sealed topic. It is never trusted or sealed by a rewrite."""
     return CorruptMessage(f"{segment.path} at {PlainRefused(segment.path)}")
 
 
@@ -105,7 +105,7 @@ def sealed_target(keys: RewritingKeys | None, topic_id: UUID, partition: int, pa
 
 
 def plain_target(path: str) -> TargetFields:
-    """A new file that stays readable to whoever reads the disk."""
+    """A new file that is not encrypted."""
     return path, None, None
 
 
@@ -116,7 +116,7 @@ def _having(keys: RewritingKeys | None, path: str) -> RewritingKeys:
 
 
 def key_ids_on_disk(files: Files, partitions_path: str, topic_id: UUID) -> set[bytes]:
-    """Topic keys that segment files of a topic name, whatever is open. Raises CorruptMessage and OSError."""
+    """The topic keys that a topic's segment files use, open or not. Raises CorruptMessage and OSError."""
     found: set[bytes] = set()
     for name in files.list(partitions_path):
         owner, _, partition = name.rpartition("-")

@@ -1,7 +1,7 @@
 """Walking the batches of a segment file from the disk, checking each: recovery, rebuilding, verification.
 
-Blocking and a Python loop: for start-up, I/O threads on short ranges, and offline tools, not for the event
-loop.
+It blocks and loops in Python, so it suits start-up, offline tools and short ranges on I/O threads, but not
+the event loop.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from rivven.log.sealing import (
 from rivven.records.batch import HEADER_BYTES, MAGIC, BatchHeader, CorruptBatch, crc_matches, parse_header
 
 Hole = tuple[int, int]
-"""Positions in a file, from and up to, that nobody reads: what was there has been given up."""
+"""The start and end position of a given-up range of a file, which readers skip."""
 
 CHUNK_BYTES = 1 << 20
-"""Read at a time: large enough that system calls do not count, small enough to be bounded."""
+"""Bytes per read. This makes the cost of system calls negligible and still bounds the memory."""
 HOP_BYTES = 1 << 16
 """Read at a time when only headers matter: batches larger than this are not read at all."""
 _MAGIC_AT = 16
@@ -49,8 +49,8 @@ def scan(
 ) -> Iterator[tuple[int, BatchHeader, memoryview]]:
     """Yield (position, header, batch) of each batch in [position, end); of a sealed one the frame as stored.
 
-    `holes` are passed over. Raises BatchDamaged at the first batch that is not whole and intact, with
-    everything before it yielded.
+    `holes` are skipped. Raises BatchDamaged at the first batch that is not whole and intact, with everything
+    before it yielded.
     """
     window = _Window(file, end, CHUNK_BYTES, sealed)
     while (position := past_holes(position, holes)) < end:
@@ -62,7 +62,7 @@ def scan(
 def scan_headers(
     file: File, position: int, end: int, *, sealed: bool = False, holes: Sequence[Hole] = ()
 ) -> Iterator[tuple[int, BatchHeader]]:
-    """Like `scan`, without CRCs and without reading large batches: their headers are hopped to."""
+    """Like `scan`, but checks no CRCs and reads only the headers of large batches."""
     window = _Window(file, end, HOP_BYTES, sealed)
     while (position := past_holes(position, holes)) < end:
         header = window.header(position)
@@ -94,7 +94,7 @@ def next_whole(
     file: File, position: int, end: int, expected: int, *, sealed: bool
 ) -> tuple[int, BatchHeader] | None:
     """The first batch at or after `position` that is whole and intact and no earlier than offset `expected`,
-    wherever it begins; None when there is none. For what follows damage, whose lengths mean nothing."""
+    wherever it begins; None when there is none. Used after damage, where lengths cannot be trusted."""
     window = _Window(file, end, CHUNK_BYTES, sealed)
     mark, mark_at = (FRAME_MAGIC, 0) if sealed else (bytes((MAGIC,)), _MAGIC_AT)
     smallest = HEADER_BYTES + window.overhead
@@ -103,7 +103,7 @@ def next_whole(
         at = chunk.find(mark, mark_at)
         while at >= 0:
             start = at - mark_at
-            # The upper half of an offset is the same all over a segment, so it tells most other places apart.
+            # The upper half of an offset is the same throughout a segment, which rules out most positions.
             if sealed or 0 <= int.from_bytes(chunk[start : start + 4]) - (expected >> 32) <= 1:
                 with suppress(BatchDamaged):
                     header, _ = window.batch(position + start)

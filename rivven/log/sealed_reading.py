@@ -1,7 +1,7 @@
-"""Finding whole frames in the bytes of a sealed segment, and opening them: what `reading` is for plain ones.
+"""Finds and decrypts whole frames in a sealed segment, as `reading` finds batches in a plain one.
 
 Pure apart from the `read` function it is given. Limits count the plain bytes a client gets. A frame that does
-not open is never skipped and never answered.
+not open is never skipped and never returned.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from rivven.log.sealing import (
 )
 
 CHUNK_BYTES_MAX = 4 << 20
-"""Read and opened at once: stored and plain bytes are in memory together, and only the latter budgeted."""
+"""Bytes decrypted at once. Stored and plain bytes are both in memory, but only plain ones are budgeted."""
 JOINED_BYTES_MAX = 4096
-"""Smaller batches leave joined: a buffer each would cost more than copying them."""
+"""Smaller batches are joined, because a buffer for each would cost more than copying them."""
 
 _clear = Struct(">5s3xI4xqi11xi")
 """Magic and version, frame length, base offset, batch length, last offset delta."""
@@ -50,9 +50,9 @@ def read_frames(
 ) -> SegmentRead | None:
     """Like `reading.read_batches`, with at most `frames_max` frames in the result, which is plain.
 
-    Frames on the way to the first are opened too, or a changed offset would make a reader pass over records
-    in silence; None when they are more than `passed_max`. Raises BatchDamaged where no frame is or one does
-    not open, IndexWrong when the index lied.
+    Frames on the way to the first are opened too, or a changed offset would make a reader skip records
+    silently; None when they are more than `passed_max`. Raises BatchDamaged where no frame is or one does not
+    open, IndexWrong when the index is wrong.
     """
     passed = 0
     chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
@@ -104,7 +104,7 @@ def _check_indexed(chunk: Buffer, last_offset: int) -> None:
 def _take(
     chunk: memoryview, at: int, chunk_position: int, request: ReadRequest, frames_max: int, seal: Seal
 ) -> SegmentRead:
-    """The first frame is whole at `at` in the chunk: as many as fit."""
+    """Take as many frames as fit, beginning with the whole frame at position `at` in the chunk."""
     frames: _Frames = []
     base, last, size = _at(chunk, at, chunk_position)
     if last >= request.upper_bound:
@@ -140,6 +140,6 @@ def open_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
     try:
         return open_frame(seal.sealer, seal.header, position, frame)
     except FrameRefused:
-        # Which of the two is found out only now: a tag that fits says more than the checksum does.
+        # The checksum is checked only after a failure, because a valid tag proves more than it does.
         reason = "a frame does not open with its key" if frame_intact(frame) else "CRC-32C does not match"
         raise BatchDamaged(position, reason) from None

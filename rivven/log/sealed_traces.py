@@ -1,4 +1,4 @@
-"""What of topics is on the disk: sealed segments say that they had keys, when the key store has none.
+"""Finds the traces of topics on the disk. Sealed segments show that a topic had keys that are now missing.
 
 Reads the first bytes of files. Blocking. It must not ask for keys, nor change anything.
 """
@@ -23,7 +23,7 @@ class Traces:
 
 
 def traces_of(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
-    """What is there of these topics. Raises OSError."""
+    """Find the traces of these topics. Raises OSError."""
     asked = {str(topic_id): topic_id for topic_id in topic_ids}
     found = Traces()
     for name in files.list(partitions_path):

@@ -1,4 +1,4 @@
-"""Sealed segments: their header, their frames, and the seam to the keys. Pure but for random nonces.
+"""Sealed segments: their header, their frames and the interface to the keys. Pure except for random nonces.
 
 A sealed segment is a header and one frame for each batch. What recovery, indexes and retention need stays
 readable without a key; the records and the batch's CRC do not. A frame is written once and never patched.
@@ -67,11 +67,11 @@ FRAME_CLEAR_BYTES = _NONCE_AT
 
 
 class KeyUnavailable(StorageFailed):
-    """The key of sealed bytes cannot be had now: provider out of reach, refusal, unknown key."""
+    """The key is not available now: its provider is unreachable, refuses, or does not know it."""
 
 
 class FrameRefused(StorageFailed):
-    """A frame is whole but does not open: another key, another place, or changed on purpose."""
+    """A frame is whole but fails to decrypt: the key is wrong, or the frame was moved or tampered with."""
 
 
 class Sealer(Protocol):
@@ -93,7 +93,7 @@ class SegmentHeader(NamedTuple):
     topic_id: UUID
     partition: int
     incarnation: bytes
-    """16 random bytes: this file, and no other one of the same name."""
+    """16 random bytes that distinguish this file from any other of the same name."""
     topic_key_id: bytes
     wrapped_key: bytes
 
@@ -127,10 +127,10 @@ class Seal(NamedTuple):
 
 
 class SealedMarks(Protocol):
-    """What is kept, away from the data, of which topics have sealed segments only. Any thread may ask."""
+    """Records, apart from the data, which topics have only sealed segments. Any thread may call."""
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic has no plain segment: one that is found was put there by somebody."""
+        """Whether the topic has only sealed segments, so that a plain one is a forgery."""
         ...
 
     def may_begin_plain(self, topic_id: UUID) -> bool:
@@ -143,11 +143,11 @@ class SegmentKeys(SealedMarks, Protocol):
     may be called from any thread."""
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
-        """Have the keys of these topics at hand; called before their partitions are opened or reconfigured.
+        """Load the keys of these topics; called before their partitions are opened or reconfigured.
 
         The value is the topic's `encryption.key` ("" for the default), for which a topic key is made if there
-        is none; None for a topic that seals nothing new: its mark goes. Never raises for a key: `create` and
-        `sealer` do, until a retry in the background has got it.
+        is none; None for a topic that seals nothing new: its mark is removed. Never raises for a key:
+        `create` and `sealer` do, until a retry in the background has got it.
         """
         ...
 
@@ -161,12 +161,12 @@ class SegmentKeys(SealedMarks, Protocol):
         ...
 
     def newest(self, topic_id: UUID) -> bytes | None:
-        """Id of the topic key that `create` uses, None when there is none at hand."""
+        """Id of the topic key that `create` uses, None when no key is available."""
         ...
 
 
 class SealedTooNew(CorruptBatch):
-    """A whole header that this version does not understand: nothing a crash leaves."""
+    """A whole header that this version does not understand. A crash cannot cause this."""
 
 
 def parse_segment_header(content: Buffer) -> SegmentHeader | None:
@@ -263,7 +263,7 @@ def _associated(header: SegmentHeader, position: int, clear: bytes) -> bytes:
 
 
 def _frame_crc(frame: memoryview) -> int:
-    # Without letting another thread run meanwhile: taking turns costs more than a megabyte's CRC (50 us).
+    # Keep the interpreter lock, because a thread switch costs more than a megabyte's CRC (50 us).
     return crc32c(frame[_FRAME_HEADER_BYTES:], crc32c(frame[:_FRAME_CRC_AT]), gil_release_mode=0)
 
 
@@ -273,7 +273,7 @@ class _Aead(Protocol):
 
 
 class DataKey:
-    """A `Sealer` over a data key in memory. Never shown, never compared."""
+    """A `Sealer` over a data key in memory. The key is never printed or compared."""
 
     __slots__ = ("_aead",)
 

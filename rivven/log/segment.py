@@ -21,7 +21,7 @@ RELATIVE_OFFSET_MAX = 2**31 - 1
 INDEX_ENTRIES_MAX = 10 * 1024 * 1024 // 8
 """Offset index entries per segment, as Kafka's segment.index.bytes of 10 MiB allows."""
 UNKNOWN_TIMESTAMP = -2
-"""The largest timestamp of a closed segment that nobody asked for yet; -1 is "no timestamp"."""
+"""The largest timestamp of a closed segment is not loaded yet. In contrast, -1 means no timestamp."""
 
 
 class Unread(Enum):
@@ -89,13 +89,13 @@ class Segment:
         self.rebuild_index = False
         """The index files that are there belong to another segment of the same name."""
         self.headers_lie = False
-        """Its batches name wrong times; index and largest timestamp are those of `true_times`."""
+        """Its batch headers have wrong timestamps, so index and largest timestamp come from `true_times`."""
         self.retired = False
-        """Replaced or deleted: positions found in it are worth nothing any more."""
+        """The segment was replaced or deleted, so positions in it are no longer valid."""
         self.sealed: SegmentHeader | Unread | None = UNREAD if size else None
         """None: plain, or nothing in it yet. `segment_kind.learn` reads it."""
         self.only_sealed = False
-        """Its topic has no plain segment: if this one is, it was put there by somebody."""
+        """Its topic has only sealed segments, so this one is a forgery if it is plain."""
         self.seal: Seal | None = None
         """What new frames are sealed with; only while it is the active segment."""
         self.seals = 0
@@ -112,12 +112,12 @@ class Segment:
 
     @property
     def overhead(self) -> int:
-        """Bytes a stored batch is longer than the batch. Its kind must be known."""
+        """The bytes that storing adds to each batch. The segment's kind must be known."""
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else FRAME_OVERHEAD_BYTES
 
     def pass_over(self, holes: tuple[Hole, ...]) -> None:
-        """Nobody gets what is in these parts of the file, which is closed or will be."""
+        """Make readers skip these parts of the file, which is closed or will be."""
         self.holes = holes
         if holes and holes[-1][1] >= self.end_position:
             self.end_position = self.written_position = holes[-1][0]
@@ -151,7 +151,7 @@ class Segment:
         self.end_position += size
 
     def finish_index(self) -> None:
-        """The last time entry: afterwards the index tells the segment's largest timestamp."""
+        """Add the last time entry, so that the index has the segment's largest timestamp."""
         if self.index is not None:
             self._note_time(self.index)
 
@@ -161,7 +161,7 @@ class Segment:
 
 
 class PinBudget:
-    """How many more files may be kept open for being dirty. Loop-owned, one per directory."""
+    """How many more dirty files may be kept open. Each directory has one, owned by the event loop."""
 
     __slots__ = ("left",)
 

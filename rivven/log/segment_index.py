@@ -1,6 +1,6 @@
 """Index files of closed segments: loaded when first needed, rebuilt from the batches when they do not fit.
 
-Blocking. Also the bounded memory in which loaded indexes stay.
+The calls block. The module also has the bounded cache of loaded indexes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def companions(segment: Segment) -> tuple[str, ...]:
 
 
 def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) -> SegmentIndex:
-    """Give a segment its index and largest timestamp, from its files or else from its batches; the index.
+    """Load a segment's index and largest timestamp from its files or its batches, and return the index.
 
     Raises BatchDamaged and OSError.
     """

@@ -1,6 +1,6 @@
-"""Whether a segment is plain or sealed, read from the first bytes of its file when somebody needs to know.
+"""Whether a segment is plain or sealed, read from the first bytes of its file on demand.
 
-What does not belong where it lies is refused here, before a byte of it is believed. It must not ask for keys.
+A segment that does not belong in its directory is refused before any of it is used. No keys are needed.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from rivven.records.batch import BatchHeader, CorruptBatch
 
 
 class SegmentRefused(BatchDamaged):
-    """A whole header, but not to be believed here: of another partition, or of a later version. Never cut."""
+    """The header is whole, but from another partition or a later version. Such a segment is never cut."""
 
 
 class PlainRefused(SegmentRefused):
-    """Does not begin like a sealed segment, and its topic has no other ones."""
+    """The segment does not begin like a sealed one, but its topic has only sealed segments."""
 
     def __init__(self, path: str) -> None:
         name = path.rpartition("/")[2]
@@ -39,7 +39,7 @@ def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
 
 
 def learn_cached(segment: Segment, content: Buffer | None) -> bool:
-    """Learn the kind from what memory holds of the file's beginning; False when that is too little."""
+    """Learn the kind from the page cache; False if too little of the file's beginning is cached."""
     if isinstance(segment.sealed, Unread):
         if content is None or len(content) < min(SEGMENT_HEADER_BYTES, segment.written_position):
             return False

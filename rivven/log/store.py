@@ -44,7 +44,7 @@ from rivven.log.threads import on_worker
 _log = logging.getLogger("rivven.log")
 
 POSITIONS_MAX = 64
-"""Remembered ends of earlier reads per partition: as many consumers follow it without an index lookup."""
+"""End positions of reads remembered per partition. That many consumers need no index lookup."""
 
 
 class FullSegment:
@@ -96,15 +96,15 @@ class LoadedLog:
         self.notes = notes
         """What the partition's directory tells about its segments."""
         self.notes_saved = True
-        """No change of the notes has failed to reach the disk, or is on its way there."""
+        """False while a change of the notes is being saved, or after saving it failed."""
         self.directory_dirty = False
         self.finishing: list[FullSegment] = []
         """In order of offsets."""
         self.positions: dict[int, tuple[Segment, int]] = {}
         self.saved_recovery_point = 0
-        """Of the recovery point, what the checkpoint on disk says."""
+        """The recovery point in the checkpoint on disk."""
         self.saved_start = 0
-        """Of the log start, the same: files are removed below it only."""
+        """The log start in the checkpoint on disk. Only files below it are removed."""
         self.replacing = False
         """Compaction is exchanging segments: none may be deleted meanwhile."""
         self.never_plain = False
@@ -155,7 +155,7 @@ class LoadedLog:
         positions[offset] = (segment, position)
 
     def approximate_position(self, offset: int) -> tuple[int, int]:
-        """Like `locate`, but the beginning of the segment will do where nothing better is in memory."""
+        """Like `locate`, but falls back to the beginning of the segment if nothing better is in memory."""
         found = self.locate(offset)
         return (self.number_of(offset), 0) if found is None else found[:2]
 
@@ -202,7 +202,7 @@ class LogStore:
     def __init__(
         self, context: LogContext, topic_id: UUID, partition: int, config: TopicConfig, saved: CheckpointEntry
     ) -> None:
-        """A log that a clean shutdown left as `saved` says; nothing is opened."""
+        """Represent a cleanly closed log by its checkpoint entry `saved`, without opening any file."""
         self.context = context
         self.topic_id = topic_id
         self.partition = partition
@@ -261,7 +261,7 @@ class LogStore:
 
     @property
     def disk_bytes(self) -> int:
-        """What its files take, with what recovery has put aside."""
+        """The size of its files, including those that recovery has put aside."""
         noted = self.context.durable_ends.get(self.key)
         return self.size_bytes + (0 if noted is None else noted.kept_bytes)
 
@@ -345,7 +345,7 @@ class LogStore:
     # -- opening and ending ----------------------------------------------------------------------------------
 
     def open_plan(self, saved: CheckpointEntry, *, synced: bool = False) -> OpenPlan:
-        """How to open a log now, `saved` being the checkpoint's word; `synced` as `OpenPlan` has it."""
+        """The plan for opening the log from its checkpoint entry `saved`. See `OpenPlan` for `synced`."""
         context = self.context
         noted = context.durable_ends.get(self.key)
         durable_end = 0 if noted is None else noted.durable_end
@@ -420,14 +420,14 @@ class LogStore:
         self.tell_progress()
 
     def drop_decrypted(self) -> None:
-        """Forget what is kept open of sealed segments, and their keys."""
+        """Drop the decrypted data and the keys of sealed segments."""
         if self.hot_tail is not None:
             self.hot_tail.clear()
         for segment in self.loaded.segments if self.loaded is not None else ():
             segment.seal = None
 
     def tell_progress(self) -> None:
-        """An end, the start or the state moved."""
+        """Tell the listener that an end, the start or the state has changed."""
         if self.progress_listener is not None:
             self.progress_listener(self)
 
@@ -446,7 +446,7 @@ class LogStore:
             await on_worker(context.threads, context.janitor, job)
         except OSError as error:
             if self.deleted:
-                return  # its directory was renamed meanwhile, and goes
+                return  # its directory was renamed for removal meanwhile
             if error.errno not in NO_SPACE:
                 context.committer.fail(error)
             raise self.refused(error, action) from error
@@ -461,7 +461,7 @@ class LogStore:
         """Make these epochs durable and then use them. Raises KAFKA_STORAGE_ERROR."""
         try:
             if epochs.current < self.leader_epoch:
-                # A start believes the higher epoch of checkpoint and file, so the checkpoint goes first.
+                # A start uses the higher epoch of checkpoint and file, so the checkpoint goes first.
                 self.leader_epoch = epochs.current
                 await self.context.checkpoints.save(self)
                 self.check_usable()
@@ -494,7 +494,7 @@ class LogStore:
             return 0
         freed = 0
         gone: list[Segment] = []
-        # Not below a start that could not be saved: after a crash it would look like a loss.
+        # Only the saved start counts. Removing more would look like data loss after a crash.
         start = min(self.log_start_offset, loaded.saved_start)
         while len(loaded.segments) > 1 and loaded.segments[1].base_offset <= start:
             segment = loaded.segments.pop(0)
@@ -557,7 +557,7 @@ class LogStore:
         if self.deleted or not self.online:
             return False
         if not prepared.sealed and not self.context.may_begin_plain(self.topic_id):
-            return False  # written while the topic was to be plain, which it is no more
+            return False  # the copy is plain, but the topic no longer is
         loaded = self.usable()
         replaced = _segments_with(loaded, old, prepared)
         if not replaced or loaded.replacing:
@@ -576,7 +576,7 @@ class LogStore:
         finish = partial(compaction_swap.finish, files, self.path, prepared.base_offset, prepared.end_offset)
         base, end = prepared.base_offset, prepared.end_offset
         try:
-            # Before the exchange: what it leaves out at its end must not look like a loss after a crash.
+            # Save this first, so that a gap at the segment's end does not look like a loss after a crash.
             await self.change_notes(loaded, loaded.notes.with_reach(base, end))
             file = await on_worker(
                 context.threads, context.janitor, partial(_commit, files, self.path, prepared)
@@ -640,14 +640,14 @@ def _segments_with(loaded: LoadedLog, old: Sequence[int], prepared: PreparedSegm
 
 
 def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
-    """Open the new segment, then make it the one that counts: the open file outlives all renames."""
+    """Open the new segment and then commit the swap. The open file stays valid across renames."""
     file = files.open(prepared.path, "write")
     compaction_swap.commit(files, directory, prepared)
     return file
 
 
 def _rename_away(files: Files, paths: Sequence[str]) -> None:
-    """Names first: a later segment may need the same one. The next start removes what a crash leaves."""
+    """Rename first, as a later segment may need the name. The next start removes what a crash leaves."""
     for path in paths:
         try:
             if files.exists(path):

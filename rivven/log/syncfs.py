@@ -1,8 +1,8 @@
 """Linux' syncfs(2), which Python does not offer: one call syncs a whole file system.
 
-It only counts where it does that and reports a failed write-back: Linux 5.8 and later, on file systems known
+It is used only where it does that and reports a failed write-back: Linux 5.8 and later, on file systems known
 to do both. FUSE returns at once and syncs nothing, an overlay does not report what its upper layer lost;
-there, as on all that is not known here, the caller syncs file by file.
+there, as on unknown file systems, the caller syncs file by file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The seam to threads: the log decides on the event loop and blocks on workers, and tests run both in one
+"""The interface to threads. The log decides on the event loop and blocks on workers; tests run both in one
 thread.
 
 A worker runs its jobs in order, one at a time per thread; a job ends by posting its result to the loop.
@@ -33,7 +33,7 @@ class Worker(Protocol):
     def submit(self, job: Job) -> None: ...
 
     def close(self) -> None:
-        """Run what was submitted, then end; returns when ended."""
+        """Run the submitted jobs, then stop the threads and wait for them."""
         ...
 
 
@@ -70,7 +70,7 @@ class LoopThreads:
         try:
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:
-            # The loop is closed: nobody is left to hear. Only a shutdown cut short comes here.
+            # The loop is closed, so no callback can run. Only an interrupted shutdown gets here.
             _log.warning("a result arrived after the event loop had closed")
 
     def soon(self, callback: Job) -> None:
@@ -81,8 +81,7 @@ class LoopThreads:
 
 
 class ThreadWorker:
-    """Daemon threads over one queue. Its length is bounded by what submits: requests in flight and open
-    partitions."""
+    """Daemon threads that share one queue. Requests in flight and open partitions bound its length."""
 
     def __init__(self, name: str, size: int = 1) -> None:
         self._name = name

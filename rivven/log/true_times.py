@@ -1,9 +1,8 @@
-"""The true times of a segment whose batches name wrong ones, in a small file beside it (`<offset>.times`).
+"""The file `<offset>.times` holds the correct timestamps of a segment whose batch headers are wrong.
 
-Earlier brokers believed the largest timestamp in a batch's header, which old clients leave at -1. What is
-stored is not rewritten for that, which a full disk could not take: who looks for records by time, age or lag
-reads this file, where there is one, instead of the headers. Whatever writes the segment anew puts the headers
-right, and the file goes.
+Older brokers trusted the largest timestamp in a batch's header, which old clients leave at -1. Such segments
+are not rewritten, because a full disk has no room for that. Lookups by time, age or lag read this file
+instead of the headers, if it exists. Any rewrite of the segment corrects the headers and removes the file.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ def times_path(segment_path: str) -> str:
 
 
 def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
-    """Let segment and index tell the true times if there are any. Blocking. Raises OSError."""
+    """Apply the corrected timestamps, if any, to segment and index. Blocking. Raises OSError."""
     path = times_path(segment.data.path)
     if segment.rebuild_index or not files.exists(path):
         return
@@ -58,7 +57,7 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
         times = TrueTimes(size, largest, largest_offset, first, payload[_head.size :])
         known = SegmentIndex.decode(b"", times.entries, 0)
     except (StorageFailed, struct_error):
-        return  # a hint, as the indexes are: the headers stay what there is
+        return  # the file is only a hint, so fall back to the headers
     if known is None or times.size_bytes != segment.written_position:
         return
     index.take_times(known)

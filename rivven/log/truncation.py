@@ -1,7 +1,7 @@
 """The work on files when a log is cut back to an offset (`writer.LogWriter.truncate_to`). It blocks.
 
-Segments go from the newest to the oldest, each durably, so a crash at any moment leaves a beginning of the
-old log. Recovery then corrects epochs, producers, indexes and notes, with or without a crash in between.
+Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
+the old log. Recovery then corrects epochs, producers, indexes and notes, with or without a crash in between.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Offline verification of logs (`rivven log verify`): every CRC, record, offset, index entry and small file.
 
-Reads only and needs no keys: of a sealed segment the frames are checked, their records are not opened. A
-finding is `damage` when records may be lost or wrong, `hint` when what disagrees is rebuilt by
-itself. Blocking and a Python loop over batches: a tool, not for the broker's process.
+It only reads and needs no keys: it checks the frames of a sealed segment without decrypting them. A finding
+is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. It blocks
+and loops in Python, so the broker's process must not run it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ FINDINGS_MAX = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that is not as it must be. `position` is a byte in the file, None for the file as a whole."""
+    """One problem. `position` is a byte in the file, None for the file as a whole."""
 
     path: str
     position: int | None
@@ -135,11 +135,11 @@ class _Partition:
         self._before = NO_SEGMENT
 
     def take_notes(self, names: list[str]) -> None:
-        """What is accepted of this partition's gaps and damage, which is reported as such."""
+        """Read which gaps and damage of this partition are accepted, and report them as such."""
         path = f"{self._directory}/{NOTES_NAME}"
         try:
             found = partition_notes.load(self._files, self._directory)
-            # An older version has noted nothing of what its compactions left out.
+            # Older versions wrote no notes about the gaps that compaction left.
             self.notes = found or PartitionNotes(0, LONG_MAX if COMPACTION_NAME in names else 0)
         except FormatTooNew as error:
             self._report.add(path, None, str(error))
@@ -222,7 +222,7 @@ class _Partition:
             self._report.add(time_path, number * 12, reason)
 
     def small_files(self, names: list[str], end: int) -> None:
-        """Epochs and producer snapshots: hints, as both are rebuilt from the batches."""
+        """Check epochs and producer snapshots. Findings are hints, as both are rebuilt from the batches."""
         path = f"{self._directory}/{EPOCHS_NAME}"
         try:
             found = framed_file.read(self._files, path, EPOCHS_MAGIC, EPOCHS_VERSION)

@@ -19,7 +19,7 @@ from rivven.log.worker_jobs import FRAME_BYTES_MAX, failure, find_job, frame, le
 
 
 def main() -> None:
-    """Serve jobs from standard input; results leave by what was standard output."""
+    """Serve jobs from standard input; results go to the original standard output."""
     for number in (
         signal.SIGINT,
         signal.SIGHUP,

@@ -60,7 +60,7 @@ def frame(value: Any) -> bytes:
 
 
 def unframe(body: bytes) -> Any:
-    """The value of a frame without its prefix; only ever what our own other end has written."""
+    """Decode a frame without its prefix. Use it only on data that our own process has written."""
     return marshal.loads(body)  # noqa: S302 - a private pipe between two processes of this program
 
 
@@ -86,7 +86,7 @@ def failure(error: Exception) -> tuple[str, Any]:
 
 
 def raised(kind: str, detail: Any) -> Exception:
-    """The exception to raise on this side for a `failure` of the other."""
+    """The exception to raise for a `failure` that the other process sent."""
     if kind == "invalid-record":
         message, record_errors, code = detail
         refusal = InvalidRecord(message, record_errors)

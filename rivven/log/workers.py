@@ -40,7 +40,7 @@ JOB_SECONDS_MAX = 60.0
 """A batch opens in milliseconds; a process that needs this long is stuck. Compaction has its own limit."""
 
 OPENER_THREADS = 2
-"""A large batch does not wait for another producer's, and the loop still gets its share of two cores."""
+"""With two threads, a large batch need not wait for another, and the loop keeps its share of two cores."""
 
 _KEPT_ENVIRONMENT = (
     "PATH",
@@ -114,8 +114,8 @@ class WorkerPool:
         return await future
 
     async def run_on_thread(self, function: Callable[[], T]) -> T:
-        """Run on a thread of this process what leaves the interpreter to others almost all of the time. It
-        runs to its end even if the waiter is cancelled."""
+        """Run a function that rarely holds the interpreter lock on a thread of this process. It finishes even
+        if the waiter is cancelled."""
         if self._closed:
             raise WorkerFailed("the workers are stopped")
         threads = LoopThreads(asyncio.get_running_loop())
@@ -133,14 +133,14 @@ class WorkerPool:
             _fail(self._jobs.get_nowait(), WorkerLost("the workers are stopped"))
 
     async def _serve(self) -> None:
-        """One worker's life: jobs in order, a new process after a dead one, the end after an idle time."""
+        """Run jobs in order, replace the process if it dies, and stop after an idle time."""
         process: _Process | None = None
         try:
             while (job := await self._next_job()) is not None:
                 if job.future.done():  # whoever asked was cancelled, and its buffers may be in use again
                     continue
                 try:
-                    # Copied only now: copying for all jobs as they come held the loop up for 50 ms.
+                    # Copy only now, because copying every job on arrival blocked the loop for 50 ms.
                     request = frame((job.name, job.args))
                 except WorkerFailed as error:
                     _fail(job, error)
@@ -242,5 +242,5 @@ class _Process:
         try:
             await asyncio.shield(self._process.wait())
         except asyncio.CancelledError:
-            await self._process.wait()  # or the loop might be closed with its pipes
+            await self._process.wait()  # or the loop might close while the pipes are open
             raise

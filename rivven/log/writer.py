@@ -180,7 +180,7 @@ class LogWriter:
         return None
 
     def _keep_hot(self, batch: Queued) -> None:
-        """A sealed batch is in the file: consumers at the end get it without opening it."""
+        """Cache a written sealed batch, so that up-to-date consumers need no decryption."""
         store = self._store
         if store.deleted or not store.online:
             return
@@ -377,7 +377,7 @@ class LogWriter:
         if keys.newest(store.topic_id) != header.topic_key_id:
             return False
         if segment.seal is None:
-            # Written by an earlier process: at most so many frames are in it.
+            # An earlier process wrote it, so this is an upper bound on its frames.
             segment.seals = max(segment.seals, segment.end_position // FRAME_CLEAR_BYTES)
             try:
                 segment.seal = self._context.seal_of(header)
@@ -414,8 +414,8 @@ class LogWriter:
     def _new_seal(self, active: Segment) -> Seal | None:
         """What a new segment behind the active one is sealed with. Raises KAFKA_STORAGE_ERROR.
 
-        The key of what is in the active one has to be there: an older key store has older keys, and what is
-        sealed under those is lost when the right store comes back, which has dropped them.
+        The key of the active segment must be available. Otherwise the key store may be an old copy, and data
+        sealed under its keys would be lost when the current store, which has dropped them, is restored.
         """
         store = self._store
         if not store.config.encryption_enabled:
@@ -524,14 +524,14 @@ class LogWriter:
         self._wrote(batches[-1].next_offset, records)
 
     def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None:
-        """The queue could not write these: they never happened, and neither did what follows from them."""
+        """Undo these batches, which the queue could not write, and everything that depends on them."""
         store = self._store
         if store.deleted:
             return  # the file was gone, the disk is sound
         if failure.fatal:
             self._context.committer.fail(failure.error)
         if store.offline_reason is not None:
-            return  # whoever waited has been told
+            return  # the waiters have already been answered
         loaded = store.loaded
         assert loaded is not None
         for batch in reversed(batches):
@@ -598,7 +598,7 @@ class LogWriter:
         return SyncPlan(files, directories)
 
     def synced(self) -> None:
-        """The round ended well."""
+        """The round succeeded."""
         store = self._store
         self.syncing = False
         if self._sync_target > store.durable_end:
@@ -661,7 +661,7 @@ class Queued:
         return self.seal is not None and self._stored is None
 
     def seal_with(self, frames: FrameBuffers, nonce: bytes) -> None:
-        """Right before it is written."""
+        """Seal the batch, right before it is written."""
         assert self.seal is not None
         header, sealer = self.seal
         stored = frames.take(self.size)
@@ -680,11 +680,11 @@ class Queued:
 
 
 SEALED_BYTES_MAX = 1 << 20
-"""Sealed before they are written together: the sealed copies are memory that no request was budgeted for."""
+"""Most bytes sealed for one write, because no request's memory budget covers the sealed copies."""
 
 SEALED_AHEAD_BYTES_MAX = 4 << 20
-"""The same of a whole directory while the writer thread has something else to do, 2 ms of the loop; beyond it
-the thread seals."""
+"""The same limit for a whole directory while the writer thread is busy. It takes 2 ms on the loop; beyond it
+the thread does the sealing."""
 
 
 class WriteFailed(Exception):
@@ -702,7 +702,7 @@ class WriteFailed(Exception):
 
 
 _PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE})
-"""Lack of space or descriptors: the disk is sound."""
+"""Errors for a lack of space or descriptors. The disk itself is healthy."""
 
 
 def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued]) -> None:
@@ -765,7 +765,7 @@ def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
 
 
 def _finish(file: File, group: list[Queued], written: int, done: int) -> None:
-    """The write was short: go on with the rest. Every turn writes a byte at least, or fails."""
+    """Write the rest after a short write. Each iteration writes at least one byte or fails."""
     start = group[0].position
     rest = memoryview(b"".join(batch.stored for batch in group))
     while written < len(rest):
@@ -864,7 +864,7 @@ class WriteQueue:
         self._context.writer.submit(job)
 
     def _seal_ahead(self) -> int:
-        """Seal as many of the waiting batches as the directory has room for; bytes of these."""
+        """Seal as many waiting batches as the directory's limit allows, and return their size."""
         room = SEALED_AHEAD_BYTES_MAX - self._context.sealed_ahead_bytes
         ahead = 0
         sealing: list[Queued] = []

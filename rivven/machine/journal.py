@@ -79,12 +79,12 @@ class Journal(ABC):
 
 
 class JournalFailed(RivvenError):
-    """The journal could not make a change durable; it is unknown to the client whether it ever will be."""
+    """The journal could not make a change durable; the client cannot know whether it ever will be."""
 
     code = ErrorCode.KAFKA_STORAGE_ERROR
 
 
 class JournalCorrupt(RivvenError):
-    """Bytes that were durable do not read back. The text names file, position and reason."""
+    """Durable bytes cannot be read back. The message names file, position and reason."""
 
     code = ErrorCode.KAFKA_STORAGE_ERROR

@@ -21,7 +21,7 @@ def note(files: Files, path: str, end: int) -> None:
 
 
 def check(files: Files, path: str, size: int) -> None:
-    """Compare with what is there now, 0 bytes without a file. Raises JournalCorrupt and OSError."""
+    """Compare the recorded end with the journal's size (0 if missing). Raises JournalCorrupt and OSError."""
     try:
         found = framed_file.read(files, path + SUFFIX, _MAGIC, _VERSION)
     except (FramedFileDamaged, FormatTooNew) as error:
@@ -37,7 +37,7 @@ def check(files: Files, path: str, size: int) -> None:
 
 
 def forget(files: Files, path: str) -> None:
-    """Durably, before the journal changes: from here on it is rewritten, and crashes leave torn ends.
+    """Remove the record durably before the journal changes, as rewrites and torn ends may follow.
 
     Raises OSError.
     """

@@ -30,7 +30,7 @@ PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
 """Largest payload: an append larger than this is refused, a longer length in the file is damage."""
 
 STORED_BYTES_MAX = PAYLOAD_BYTES_MAX + 64
-"""The same as stored: a sealed payload is a nonce and a tag longer."""
+"""The largest stored payload. Sealing adds a nonce and a tag."""
 
 SNAPSHOT_SLICE = 200
 """Records encoded per turn of the event loop, and per frame, when the journal is rewritten (about 1 ms)."""
@@ -119,7 +119,7 @@ def payload_of(records: Sequence[JournalRecord]) -> bytes:
 
 
 def records_of(payload: bytes) -> Iterator[JournalRecord]:
-    """The records of a payload whose CRC is right; struct.error for a wrong shape, which only we write."""
+    """The records of a payload with a valid CRC. A wrong layout, which is our bug, raises struct.error."""
     (count,) = _COUNT.unpack_from(payload, 0)
     position = _COUNT.size
     for _ in range(count):

@@ -37,7 +37,7 @@ from rivven.machine.journal_frames import MAGIC
 SEALED_VERSION = 2
 SEALED_HEADER_BYTES = 88
 SEALS_KEPT = 1 << 24
-"""Seals a key keeps back for appends already taken: twice PENDING_BYTES_MAX of the smallest payloads."""
+"""Seals reserved for appends already accepted: twice PENDING_BYTES_MAX of the smallest payloads."""
 
 _header = Struct(">4sBBH16s60s")
 _crc = Struct(">I")
@@ -58,7 +58,7 @@ def is_sealed(files: Files, path: str) -> bool:
 
 
 class JournalKey:
-    """The key that the keys of a journal's files are wrapped with. Never shown, never compared."""
+    """The key that wraps the keys of a journal's files. It is never printed or compared."""
 
     __slots__ = ("_algorithm", "_sealer")
 
@@ -67,7 +67,7 @@ class JournalKey:
         self._sealer: Sealer = DataKey(key, 1)
 
     def new_form(self) -> SealedForm:
-        """The form of a new file: a key and an incarnation nobody else has."""
+        """The form of a new file, with a unique key and incarnation."""
         key, incarnation, nonce = (
             os.urandom(size) for size in (DATA_KEY_BYTES, INCARNATION_BYTES, NONCE_BYTES)
         )

@@ -1,11 +1,10 @@
 """A journal in one local file: the metadata of a single node, sealed when it is given a key.
 
-Driver over the `Files` seam and the directory's committer; the bytes are `journal_frames`' and
-`journal_sealing`'s business. One append is one frame, so it is atomic. `durable end` in a frame is the file
-position up to which everything was on stable storage when it was written; after each commit an empty frame
-(a mark) repeats it. So at the next start an unreadable frame can be judged: if a later frame says that its
-bytes were durable they were damaged and the file is refused; if not, it is the torn end of a write nobody was
-told about, and is cut (the cut bytes are kept in a side file).
+It uses `Files` and the directory's committer; `journal_frames` and `journal_sealing` define the bytes. One
+append is one frame, so it is atomic. Each frame holds the `durable end`, the position up to which the file
+was on stable storage when the frame was written. After each commit an empty frame (a mark) repeats it. If a
+start finds an unreadable frame that a later frame calls durable, the file is damaged and refused. Otherwise
+the frame is the torn end of an unacknowledged write, which is cut off and kept in a side file.
 
 With a key a plain file is read once more and then replaced by a sealed one, unless it must be sealed already.
 Without a key a sealed file is refused.
@@ -115,7 +114,7 @@ class LocalJournal(Journal):
             self._form, self._file, self._end = self._write_file(self._path, [])
         else:
             self._file = self._files.open(self._path, "write")
-            # After a failed fsync the cache may hold what the disk does not: believe the disk.
+            # After a failed fsync the cache may hold what the disk does not: read from the disk.
             self._file.forget_cached(0)
             data = self._file.read(self._file.size(), 0)
             self._form = self._form_of(data)
@@ -134,7 +133,7 @@ class LocalJournal(Journal):
             else:
                 if self._end < len(data):
                     self._cut(data)
-                self._file.sync()  # what survived is about to be believed
+                self._file.sync()  # the surviving frames must be durable before they are used
         self._durable = self._base = self._end
         self._ahead.keep(self._file, self._end)
 
@@ -190,7 +189,7 @@ class LocalJournal(Journal):
             )
 
     def _seal_file(self, payloads: list[bytes]) -> None:
-        """Put a sealed file in the place of a plain one; what was ever cut off a plain one goes too."""
+        """Replace a plain file by a sealed one, and remove all plain bytes that were ever cut off."""
         side = f"{self._path}.cut"
         if self._files.exists(side):  # first: once the file is sealed nothing tells that these bytes are not
             self._files.remove(side)
@@ -249,7 +248,7 @@ class LocalJournal(Journal):
             for records, future in appends:
                 self._hand_out(records, future)
         else:
-            # Appends made since the round began rest on what was lost: they fail with it.
+            # Appends made since the round began depend on the lost ones, so they fail too.
             appends += [append for _, append in self._pending]
             self._pending = []
             self._pending_bytes = 0
@@ -295,7 +294,7 @@ class LocalJournal(Journal):
         self._ahead.keep(self._file, self._end)
 
     def _write_mark(self) -> None:
-        """Say what is durable in a frame that itself need not be: evidence for the next start."""
+        """Write the durable end as evidence for the next start. This frame need not be durable itself."""
         assert self._file is not None
         mark = _framed(self._form, (NO_RECORDS,), self._end, self._durable)
         try:
@@ -309,7 +308,7 @@ class LocalJournal(Journal):
 
     @property
     def compaction_due(self) -> bool:
-        """Whether the file has grown to twice what the last rewrite left, and is worth the trouble."""
+        """Whether the file has doubled since the last rewrite and is large enough to be worth rewriting."""
         if self._failure is not None:
             return False
         return self._form.worn or self._end > max(COMPACTION_BYTES_MIN, 2 * self._base)

@@ -32,7 +32,7 @@ M = TypeVar("M", bound=StateMachine)
 
 WAITING_MAX = 100_000
 """Tickets open at once in one machine. A ticket is a request in flight, which connections bound far below
-this; beyond it something does not answer, and refusing is better than growing."""
+this; beyond it something is stuck, and refusing is better than growing."""
 
 RETRY_WAKE_MS = 1_000
 """Pause before a machine is woken after its journal failed, so that a deadline which wants to journal an
@@ -147,7 +147,7 @@ class Runner(Generic[M]):
                 self._schedule(self._clock.now_ms() + RETRY_WAKE_MS)
 
     async def close(self) -> None:
-        """Refuse new commands, wait for what is in flight, fail who still waits, close the journal."""
+        """Refuse new commands, wait for those in flight, fail the open tickets and close the journal."""
         self._running = False
         self._cancel_timer()
         in_flight = [decision.durable for decision in self._decisions if decision.durable is not None]
@@ -273,7 +273,7 @@ class Runner(Generic[M]):
         for ticket, value in replies:
             future = self._waiting.pop(ticket, None)
             if future is None or future.done():
-                continue  # the asker has gone
+                continue  # the caller no longer waits
             if isinstance(value, BaseException):
                 future.set_exception(value)
             else:
@@ -306,7 +306,7 @@ class Runner(Generic[M]):
     # -- failing ---------------------------------------------------------------------------------------------
 
     def _journal_failed(self, error: RivvenError) -> None:
-        """Forget every decision that is not committed and everybody who waits for one."""
+        """Drop all uncommitted decisions and the tickets that wait for them."""
         _log.error("journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
         self._decisions.clear()
         self._refusal = None

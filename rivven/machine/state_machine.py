@@ -70,7 +70,7 @@ class StateMachine(Protocol):
         ...
 
     def decode(self, record: JournalRecord) -> Any | None:
-        """The event of a record, None for one without meaning any more. Raises ValueError if unreadable."""
+        """The event of a record, or None for an obsolete one. Raises ValueError if unreadable."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""When each of many things must be looked at next, or ends: a heap that forgets lazily.
+"""Deadlines for many keys, kept in a heap whose outdated entries are removed lazily.
 
 Pure data structure. `set` is the only mutator, so a machine can ask in `decide` and change in `apply`.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from heapq import heapify, heappop, heappush
 
 STALE_MIN = 64
-"""Outdated heap entries tolerated beside as many as there are timers, before the heap is rebuilt."""
+"""The heap is rebuilt when its outdated entries exceed the number of timers by more than this."""
 
 
 class Timers:
@@ -46,7 +46,7 @@ class Timers:
     def due(self, now_ms: int, limit: int) -> tuple[list[str], int | None]:
         """At most `limit` keys that are due, and when to ask again for the others (None: nothing else waits).
 
-        Walks the heap as a tree, children only below due entries, so the cost is that of what is due.
+        The walk descends only below due entries of the heap, so its cost depends only on their number.
         """
         heap, found = self._heap, dict[str, None]()
         again: int | None = None

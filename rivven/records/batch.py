@@ -133,8 +133,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def delete_horizon_ms(self) -> int | None:
-        """From when tombstones of this batch may go (KIP-534): base_timestamp holds it once the bit is
-        set."""
+        """When this batch's tombstones expire (KIP-534). base_timestamp holds it once the bit is set."""
         return self.base_timestamp if self.attributes & DELETE_HORIZON else None
 
     @property
@@ -215,7 +214,7 @@ def iterate_batches(buf: BytesLike) -> Iterator[tuple[int, BatchHeader]]:
 def inflated(
     buf: BytesLike, pos: int, header: BatchHeader, inflate_limit: int = INFLATE_BYTES_MAX
 ) -> BytesLike:
-    """`batch_body` for whoever only looks at the records: no copy of them where that can be."""
+    """Like `batch_body`, for callers that only read. It avoids copying the records where possible."""
     payload = memoryview(buf)[pos + HEADER_BYTES : pos + header.size_bytes]
     return inflate(header.attributes & CODEC_MASK, payload, inflate_limit)
 
@@ -232,8 +231,8 @@ def batch_body(
 
 
 def batch_spans(header: BatchHeader, body: bytes, *, ordered: bool = True) -> Iterator[RecordSpan]:
-    """Where the records of an uncompressed body lie. Raises RecordsUnreadable at the first misfit; see
-    `record.spans` for `ordered`."""
+    """Where the records of an uncompressed body lie. Raises RecordsUnreadable at the first malformed record;
+    see `record.spans` for `ordered`."""
     return spans(body, header[12], header[6], header[7], ordered=ordered)
 
 

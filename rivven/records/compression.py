@@ -1,9 +1,9 @@
 """The four codecs of Kafka record batches, each with a bounded inflate. Bytes in, bytes out.
 
 gzip is the standard library's zlib, the other three are cramjam (docs/adr/0004-records-and-codecs.md),
-imported on first use so that a broker that opens no batch never loads it. What is written is what the
-oldest Java client reads: snappy in xerial framing, lz4 as frames of independent 64 KiB blocks. What is
-read is more: snappy raw or xerial, lz4 frames of any flags, concatenated members and frames.
+imported on first use so that a broker that opens no batch never loads it. Output is readable by the oldest
+Java client: snappy in xerial framing, lz4 as frames of independent 64 KiB blocks. More is accepted as input:
+snappy raw or xerial, lz4 frames of any flags, concatenated members and frames.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ _LZ4_STORED = 0x80000000
 _LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
 _ZSTD_BLOCK_BYTES = 128 * 1024
 _BLOCKS_COUNTED_MAX = 32
-"""Blocks looked at for the size of the output: 2 MiB of lz4 as clients write it, 4 MiB of zstd."""
+"""Blocks inspected to estimate the output size: 2 MiB of lz4 as clients write it, or 4 MiB of zstd."""
 _SNAPPY_RATIO_MAX = 22
 """Three bytes can stand for 64."""
 _ZSTD_LEVEL = 3
 _GZIP_WINDOW_BITS = 31
 _OUTPUT_FIRST_BYTES = 1024 * 1024
-"""Believed at once whatever the input's size: clearing so much takes some 20 µs."""
+"""An announced size up to this is trusted for any input, because clearing it takes only about 20 µs."""
 _OUTPUT_GROWTH = 4
 _OUTPUT_FULL = "failed to write whole buffer"
-"""How cramjam says that the given output buffer is too small; a test holds it to that."""
+"""The message of cramjam for an output buffer that is too small. A test checks this wording."""
 
 _int32 = Struct(">i")
 _uint32_little = Struct("<I")
@@ -89,7 +89,7 @@ def decompress(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> byte
 
 
 def inflate(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> Buffer:
-    """The same for whoever only looks at the result: a copy costs as much as all checks of the records."""
+    """Like `decompress`, for callers that only read. A copy would cost as much as all record checks."""
     if codec == NONE:
         return data
     if codec == GZIP:
@@ -103,8 +103,8 @@ def inflate(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> Buffer:
 
 
 def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer:
-    """`inflate` to as much as fits `room`, which is used again and again: new memory costs as much as
-    inflating. gzip cannot write there. The result is gone with the next call."""
+    """Inflate into the reused buffer `room`, up to its size, because new memory costs as much as inflating.
+    gzip cannot write there. The next call overwrites the result."""
     if codec == SNAPPY:
         blocks, total = _snappy_blocks(data, len(room))
         return _inflate_snappy(blocks, room[:total])
@@ -229,8 +229,8 @@ def _compress_lz4(data: bytes) -> bytes:
 
 
 def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
-    """lz4 and zstd into a buffer that holds what the frame announces; where that was wrong or too much to
-    believe at once, into growing ones, the last one of exactly `limit` bytes.
+    """Inflate lz4 or zstd into a buffer of the announced size. If that size is wrong or too large to trust,
+    try growing buffers, the last of exactly `limit` bytes.
 
     Both decoders add a window of their own (at most 4 MiB and 128 MiB of address space, touched only as
     far as data is decoded), which is why the limit is on the output and not on the address space.

@@ -1,6 +1,6 @@
 """Limits on single records that an operator may set: key, header count and sizes (`validation` in the file).
 
-Pure. With limits a batch is looked at in Python, record by record, so large ones go to a worker process.
+Pure. With limits a batch is checked in Python, record by record, so large ones go to a worker process.
 """
 
 from __future__ import annotations

@@ -97,11 +97,11 @@ def write_varint(out: bytearray, value: int) -> None:
 def spans(
     body: bytes, count: int, last_offset_delta: int, base_timestamp: int, *, ordered: bool = True
 ) -> Iterator[RecordSpan]:
-    """Walk `count` records that must fill `body` exactly. Raises RecordsUnreadable at the first misfit.
+    """Walk `count` records that must fill `body` exactly. Raises RecordsUnreadable at a malformed one.
 
-    Offset deltas must rise and stay within `last_offset_delta`, and timestamps must fit 64 bits, because both
-    leave the broker in answers of its own. Only who gives the records new offsets may ask for less.
-    One-byte numbers, which most are, are read in place: a call for each would triple the time per record.
+    Offset deltas must rise and stay within `last_offset_delta`, and timestamps must fit 64 bits, because the
+    broker sends both in its own responses. Only a caller that renumbers the records may relax this. One-byte
+    numbers, which most are, are read in place: a call for each would triple the time per record.
     """
     size = len(body)
     if count * RECORD_BYTES_MIN > size:

@@ -1,7 +1,7 @@
-"""What Kafka asks of every record in a produced batch, and the largest timestamp that is really there. Pure.
+"""Kafka's checks for every record of a produced batch, and the batch's real largest timestamp. Pure.
 
-`largest_timestamp` says yes or "look closer" at the speed of C where `native.c` was compiled; `check_records`
-is the same in Python, 2 µs a record, and knows what is wrong. Whoever changes one changes both.
+If `native.c` was compiled, `largest_timestamp` accepts a batch quickly or returns `LOOK_CLOSER`.
+`check_records` does the same in Python, at 2 µs a record, and names the error. Always change both together.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ except ImportError:  # there was no compiler
     _native = None  # type: ignore[assignment]
 
 LOOK_CLOSER = -2
-"""In place of a timestamp: something may be wrong, or nothing is compiled."""
+"""Returned instead of a timestamp if a record may be invalid or the C code is not compiled."""
 
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
@@ -33,7 +33,7 @@ class TimestampOutOfRange(InvalidRecord):
 class RecordRules(NamedTuple):
     """What a topic asks of each record. Times in ms since the epoch; a record without one has -1.
 
-    `limits` are the members of `RecordLimits`: plain values, so that all of this crosses to a worker.
+    `limits` are the members of `RecordLimits`: plain values, so that the rules can be sent to a worker.
     """
 
     keyed: bool = False
@@ -43,14 +43,14 @@ class RecordRules(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """`in_sequence` is False when offsets are not 0, 1, 2, ...: those are put right, not refused."""
+    """`in_sequence` is False unless the offsets are 0, 1, 2, ... Others are corrected, not refused."""
 
     largest_timestamp: int
     in_sequence: bool
 
 
 def compiled() -> bool:
-    """Whether a walk over the records costs next to nothing."""
+    """Whether the fast checks in C are available."""
     return _native is not None
 
 

@@ -1,7 +1,7 @@
-"""What the records of a stored batch say, where its header may not be believed. Pure.
+"""Reads the real timestamps from the records of a stored batch whose header cannot be trusted. Pure.
 
-Batches of brokers that did not open what they took may name any largest timestamp, or hold records that
-nobody can read.
+Older brokers stored batches without opening them. Such a batch may have a wrong largest timestamp or
+unreadable records.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The failures of opening a batch whose CRC is right: the client's own data does not decode.
 
-They mean "keep the bytes, skip the records" to whoever reads a log, and an INVALID_RECORD answer to whoever
-validates a produce request. Damage on disk is something else: `batch.CorruptBatch`.
+A reader of the log keeps the bytes and skips the records. Validation of a produce request answers
+INVALID_RECORD. Damage on disk is a different error, `batch.CorruptBatch`.
 """
 
 from __future__ import annotations

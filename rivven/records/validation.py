@@ -1,8 +1,8 @@
 """What the broker checks of a produced batch before it is appended. Pure; changes no bytes in place.
 
-`validate_produce` reads the 61-byte header and the CRC, `look_now` the records as far as that takes the loop
-next to no time, `open_and_validate` the records of every other batch, on a thread or in a worker process, and
-rewrites where the topic asks for it. Codes follow Kafka's broker: framing and CRC 2, shape and records 87,
+`validate_produce` checks the 61-byte header and the CRC. `look_now` checks the records if that is quick
+enough for the loop. `open_and_validate` checks all other batches on a thread or in a worker process, and
+rewrites them if the topic requires it. Codes follow Kafka's broker: framing and CRC 2, shape and records 87,
 size 10, codec 76, timestamps 32.
 """
 
@@ -56,10 +56,10 @@ FIRST_ZSTD_VERSION = 7
 """Produce versions below this one predate zstd (KIP-110)."""
 
 INLINE_RECORDS_MAX = 32
-"""Records that the loop looks at in Python: about 2 µs each, so some 60 µs, which is what a round trip to a
+"""Records that the loop checks in Python: about 2 µs each, so some 60 µs, which is what a round trip to a
 worker process costs."""
 FAST_RECORDS_MAX = 20_000
-"""The same of the compiled checks: up to half a millisecond."""
+"""The same limit for the compiled checks, which then take up to half a millisecond."""
 INLINE_BYTES_MAX = 64 * 1024
 """Compressed batches up to this size are inflated on the loop ..."""
 INLINE_INFLATED_MAX = 256 * 1024
@@ -85,8 +85,8 @@ def validate_produce(records: memoryview, *, api_version: int, config: TopicConf
     """Check one produced partition entry, which must be exactly one v2 batch; returns its header.
 
     Raises CorruptMessage (framing, CRC), InvalidRecord (shape), BatchTooLarge, UnsupportedCodec and
-    TimestampOutOfRange (a time type that is not for clients). What the header says of timestamps is a claim:
-    only the records tell.
+    TimestampOutOfRange (a time type that is not for clients). The header's timestamps are not trusted; only
+    those of the records count.
     """
     header = _parse(records)
     base_offset, length, _, _, crc, attributes, last_delta = header[:7]
@@ -159,8 +159,8 @@ def target_codec(header: BatchHeader, config: TopicConfig) -> int | None:
 
 
 def look_now(batch: memoryview, header: BatchHeader, rules: RecordRules, room: memoryview) -> int | None:
-    """The largest timestamp of a batch that `validate_produce` has accepted, when the loop may find out: few
-    records, or compiled checks and not too many. None: `open_and_validate` must see it.
+    """Return the largest timestamp of a batch that `validate_produce` accepted, if it has few enough records
+    to check on the loop (more with compiled checks). None means that it needs `open_and_validate`.
 
     Compressed records are inflated to `room`, which is the caller's.
 
@@ -207,7 +207,7 @@ def _no_java_client_opens(header: BatchHeader, batch: BytesLike) -> bool:
 
 
 class NeedsPython(Exception):
-    """Only a Python loop over the records can tell what is wrong with them, which no thread may run."""
+    """Finding the error needs a Python loop over the records, which must not run on a thread."""
 
 
 def open_and_validate(
@@ -219,11 +219,11 @@ def open_and_validate(
     *,
     on_thread: bool = False,
 ) -> bytearray | None:
-    """Look into a batch that `validate_produce` has accepted; plain arguments, so that a worker can run it.
+    """Check the records of a batch that `validate_produce` accepted. Plain arguments let a worker run it.
 
     Every record must parse and keep to `rules`, the members of `RecordRules`. Returns the batch to store, or
     None when that is the given one: with its true largest timestamp, with offsets in sequence (old clients
-    number them wrongly, which Kafka puts right), readable by all clients, and in `codec` where one is given;
+    number them wrongly, which Kafka corrects), readable by all clients, and in `codec` where one is given;
     producer fields, sequence and timestamps stay.
 
     Raises InvalidRecord and TimestampOutOfRange (with `record_errors`), BatchTooLarge when the result is
@@ -260,7 +260,7 @@ def open_and_validate(
 
 
 def _unreadable(error: RecordsUnreadable) -> RivvenError:
-    """What a client is told whose records do not decode."""
+    """The error for a client whose records do not decode."""
     if error.code is not ErrorCode.INVALID_RECORD:
         return error
     return InvalidRecord(f"the records cannot be read: {error.message}")

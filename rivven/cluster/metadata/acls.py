@@ -187,8 +187,8 @@ def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBindin
 
 
 def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
-    """What a filter matches that leaves nothing open: one rule or none, found without looking at all of them.
-    None for every other filter."""
+    """Look up a filter that specifies every field, and so matches at most one rule, without a scan. Return
+    None for any other filter."""
     if asked.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
         return None
     if asked.resource_name is None or asked.principal is None or asked.host is None:
@@ -252,9 +252,9 @@ def check_binding(binding: AclBinding) -> None:
 
 
 def doubt_about(binding: AclBinding) -> str:
-    """Why a rule that can be stored fits nothing that can exist; empty for one that can match.
+    """Explain why a storable rule can never match. The text is empty if it can match.
 
-    Kafka stores such rules, so they are not refused; who wrote one meant something else.
+    Kafka stores such rules, so they are accepted, although their author meant something else.
     """
     name, kind = binding.resource_name, binding.resource_type
     if name == WILDCARD and binding.pattern_type is PatternType.PREFIXED:

@@ -1,7 +1,7 @@
-"""The family with the newest known head of the audit trail: a second place for it, in another file.
+"""The family that keeps a second copy of the audit trail's newest known head, in another file.
 
-Pure. Whoever cuts the end off the audit log must also cut the metadata journal, which loses more than that;
-the next start compares the two. It must not know what a line of the trail looks like.
+To hide a truncation of the audit log, an attacker must also cut the metadata journal, which loses other data
+too. The next start compares the two. The module is pure and does not know the format of audit lines.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class AuditHeadKept(Struct, frozen=True):
 
 
 class AuditHeads:
-    """The family; see `family.Family`. One head: the newest is worth all before it."""
+    """Keeps only the newest head, because it vouches for all earlier ones."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -51,18 +51,15 @@ class AuditHeads:
         self.head: AuditHeadKept | None = None
 
     def decide(self, command: KeepAuditHead, image: Image, now_ms: int) -> tuple[tuple[Any, ...], None]:
-        """See `family.Family`."""
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
             raise InvalidRequest("a head is a number and a SHA-256 in hex")
         kept = AuditHeadKept(command.sequence, command.hash)
         return ((), None) if kept == self.head else ((kept,), None)
 
     def apply(self, event: AuditHeadKept, version: int) -> None:
-        """See `family.Family`."""
         self.version = version
         self.head = event
 
     def events(self) -> Iterator[AuditHeadKept]:
-        """See `family.Family`."""
         if self.head is not None:
             yield self.head

@@ -1,7 +1,6 @@
-"""The values broker settings have once dynamic ones are laid over the configuration file.
+"""The effective broker settings, with dynamic values overriding the configuration file.
 
-Pure. Order as Kafka's: this node's dynamic value, the cluster's dynamic value, the file, the built-in
-default.
+Pure. As in Kafka, this node's dynamic value comes first, then the cluster's, the file and the default.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class BrokerValues:
         return self._topic_defaults
 
     def _refresh(self, dynamic: Mapping[str, Mapping[str, str]]) -> None:
-        # Change replaces these mappings, so identity tells; holding them keeps identities unique.
+        # A change replaces these mappings, so identity detects it. Holding them keeps their ids unique.
         now = (dynamic.get(CLUSTER_SCOPE), dynamic.get(self.node_scope))
         if self._seen is not None and self._seen[0] is now[0] and self._seen[1] is now[1]:
             return

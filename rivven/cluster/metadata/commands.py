@@ -1,4 +1,4 @@
-"""What the metadata machine can be asked. Each names its reply; failures are RivvenErrors.
+"""The commands of the metadata machine. Each names its reply; failures are RivvenErrors.
 
 Values only. Entropy (topic ids, cluster id, salts) is chosen by whoever sends the command.
 """
@@ -25,7 +25,7 @@ class InitialiseCluster(Struct, frozen=True):
 
 
 class CreateTopic(Struct, frozen=True):
-    """Create a topic. Reply: the `Topic`, also (but not created) under `validate_only`.
+    """Create a topic. Reply: the `Topic`, even under `validate_only`, which creates nothing.
 
     `assignments` are (partition, replicas) pairs; `configs` as sent, values may be None.
     """
@@ -42,13 +42,13 @@ class CreateTopic(Struct, frozen=True):
 
 
 class DeleteTopic(Struct, frozen=True):
-    """Delete the topic with this id. Reply: the `Topic` that was."""
+    """Delete the topic with this id. Reply: the deleted `Topic`."""
 
     topic_id: UUID
 
 
 class CreatePartitions(Struct, frozen=True):
-    """Grow a topic to `count` partitions. Reply: the `Topic` as it becomes."""
+    """Grow a topic to `count` partitions. Reply: the updated `Topic`."""
 
     name: str
     count: int
@@ -152,6 +152,6 @@ class RemoveAcls(Struct, frozen=True):
 
 
 class ReserveProducerIds(Struct, frozen=True):
-    """Take `count` producer ids out of circulation. Reply: the first of them."""
+    """Reserve `count` producer ids. Reply: the first of them."""
 
     count: int

@@ -30,7 +30,7 @@ def parsed_topic_value(name: str, text: str) -> str:
 
 
 def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> dict[str, str]:
-    """`own` if it makes a configuration with these defaults; raises InvalidConfig for contradictions."""
+    """Return `own` if it is consistent with these defaults, or raise InvalidConfig."""
     try:
         running_config(own, defaults)
     except SettingError as error:

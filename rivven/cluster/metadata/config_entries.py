@@ -36,7 +36,7 @@ class Synonym(Struct, frozen=True):
 
 
 class ConfigEntry(Struct, frozen=True):
-    """One setting. `synonyms` begins with the place that counts."""
+    """One setting. `synonyms` begins with the source that is in effect."""
 
     setting: Setting
     value: str | None
@@ -66,7 +66,7 @@ class BrokerLayers(Struct, frozen=True):
         return cls(dynamic.get(str(node_id), {}), dynamic.get(CLUSTER_SCOPE, {}), static, explicit)
 
     def places(self, name: str) -> Iterator[Synonym]:
-        """Every place that gives the setting a value, the one that counts first."""
+        """Every source that gives the setting a value, with the effective one first."""
         setting = BROKER_SETTINGS[name]
         if name in self.node:
             yield Synonym(name, self.node[name], ConfigSource.DYNAMIC_BROKER)

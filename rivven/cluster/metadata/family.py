@@ -21,8 +21,8 @@ Decided = tuple[tuple[Any, ...], Any]
 class EventCodec(Struct, frozen=True):
     """How one type of event is written in the journal.
 
-    `kind` names it for ever; `key` says in a dump what the event is about; `members` and `build` are each
-    other's inverse over JSON values. Later versions of an event may add optional members, never change one.
+    `kind` never changes; `key` says in a dump what the event is about; `members` and `build` are each other's
+    inverse over JSON values. Later versions of an event may add optional members, never change one.
     """
 
     event: type

@@ -1,4 +1,4 @@
-"""Quotas: how much of what a user, a client, an address or a topic may use (KIP-13, 124, 546, 599, 612).
+"""Quotas limit what a user, a client, an address or a topic may use (KIP-13, 124, 546, 599, 612).
 
 Pure. It checks and stores; `rights.quotas` decides which quota applies to a request, and throttles. Beyond
 Kafka there are quotas of topics, with the same keys as those of users.
@@ -18,10 +18,10 @@ from rivven.errors import InvalidRequest, RivvenError
 from rivven.types import QuotaEntity
 
 ENTITIES_MAX = 10_000
-"""Entities with quotas; each is a line of every description."""
+"""Most entities with quotas. Each adds a line to every description of the quotas."""
 
 NAME_CHARACTERS_MAX = 256
-"""As user names and topic names."""
+"""The same limit as for user names and topic names."""
 
 _CLIENT_KEYS = frozenset(
     {"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}
@@ -111,7 +111,6 @@ class QuotaFamily:
         return events, replies
 
     def apply(self, event: Any, version: int) -> None:
-        """See `Family.apply`."""
         self.version = version
         if event.values:
             self._values[event.entity] = event.values
@@ -119,7 +118,6 @@ class QuotaFamily:
             self._values.pop(event.entity, None)
 
     def events(self) -> Iterator[Any]:
-        """See `Family.events`."""
         return (QuotasChanged(entity, values) for entity, values in self._values.items())
 
     def _altered(

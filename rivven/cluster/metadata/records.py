@@ -2,7 +2,7 @@
 
 Pure. A record's value is one version byte and a JSON object; its key names what the event is about, for
 people who read a dump. Additions to a version are new optional members; anything else is a new version byte,
-which only the records have that need it.
+which is used only by the records that need it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from rivven.machine.state_machine import JournalRecord
 
 FIRST_VERSION = 1
 FORMAT_VERSION = 2
-"""What brokers of the first version would misread: super users, and settings of topics they do not know."""
+"""Marks records that version 1 brokers would misread: super users, and topic settings unknown to them."""
 
 
 _FAMILY_CODECS = {codec.event: codec for family in FAMILIES for codec in family.codecs}

@@ -1,8 +1,8 @@
-"""The family of revocations: credentials that others issued and that no longer count here.
+"""The family of revocations: credentials that others issued and that are no longer accepted here.
 
 Pure. A certificate is named by its serial number (of one issuer or of any) or its SHA-256 fingerprint, a JWT
 by its ``jti`` (of one issuer or of any) or by issuer, subject and a time before which it was issued. Our own
-users and tokens are not revoked here: they are deleted or disabled. It must not know how a credential looked.
+users and tokens are not revoked here: they are deleted or disabled. It never parses a credential.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
 
 REVOCATIONS_MAX = 100_000
-"""All live in memory, about 0.5 KB each. Whoever needs more has credentials that live too long."""
+"""All are kept in memory, about 0.5 KB each. A need for more means that credentials live too long."""
 
 TEXT_MAX = 2_048
 """Characters of a name, an id or a reason: subjects of certificates are the longest."""
 
 FORGOTTEN_PER_COMMAND_MAX = 1_000
-"""Entries past their end that one command may drop, so that no commit grows without bound."""
+"""Expired entries that one command may drop, so that no commit grows without bound."""
 
 CERTIFICATE_FINGERPRINT = "certificate-fingerprint"
 CERTIFICATE_SERIAL = "certificate-serial"
@@ -58,10 +58,10 @@ class Revocable(Protocol):
 
 class Revocation(Struct, frozen=True):
     """One entry. `value` is the fingerprint, the serial number (both hex in lower case), the ``jti`` or the
-    subject; an empty `issuer` means any, which a subject may not. `issued_before_ms` belongs to subjects.
+    subject; an empty `issuer` means any, except for a subject. `issued_before_ms` belongs to subjects.
 
-    `forget_after_ms` (wall clock) is when the credential has ended by itself, so that the entry may go; None
-    keeps it for ever. Until it is gone it holds.
+    `forget_after_ms` (wall clock) is when the credential expires, so that the entry may be removed; None
+    keeps it permanently. The entry applies until it is removed.
     """
 
     kind: str
@@ -74,7 +74,7 @@ class Revocation(Struct, frozen=True):
 
     @property
     def key(self) -> _Key:
-        """What it is about; a second entry about the same replaces the first."""
+        """Identifies the credential. A second entry with the same key replaces the first."""
         return self.kind, self.value, self.issuer
 
     @property
@@ -87,7 +87,7 @@ class Revocation(Struct, frozen=True):
 
 
 class Revoke(Struct, frozen=True):
-    """Command: from now on the credential does not count. Its reply is the stored `Revocation`."""
+    """Command: from now on the credential is refused. Its reply is the stored `Revocation`."""
 
     revocation: Revocation
 
@@ -165,7 +165,7 @@ class Revocations:
         return iter(self._entries.values())
 
     def reason(self, credential: Revocable) -> str | None:
-        """Why a credential does not count, None while it does."""
+        """Why a credential is revoked, or None if it is not."""
         if not self._entries:
             return None
         if credential.kind == "certificate":
@@ -194,7 +194,6 @@ class Revocations:
         return found if issued is None or issued < found.issued_before_ms else None
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
-        """See `Family.decide`."""
         if isinstance(command, TakeBack):
             entry = self._by_id.get(command.id)
             if entry is None:
@@ -211,7 +210,7 @@ class Revocations:
         return (*forgotten, Revoked(entry)), entry
 
     def _past(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
-        """Entries whose credential has ended by itself, and no API token lives that was made with it."""
+        """Entries whose credential has expired and was not used to make a still valid API token."""
         ended = (
             self._by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
         )
@@ -221,7 +220,6 @@ class Revocations:
         return tuple(islice(over, FORGOTTEN_PER_COMMAND_MAX))
 
     def apply(self, event: Any, version: int) -> None:
-        """See `Family.apply`."""
         if isinstance(event, Revoked):
             entry = event.revocation
             self._entries[entry.key] = self._by_id[entry.id] = entry
@@ -233,12 +231,11 @@ class Revocations:
         self.version = version
 
     def events(self) -> Iterator[Any]:
-        """See `Family.events`."""
         return (Revoked(entry) for entry in self._entries.values())
 
 
 def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:
-    """Every entry that may be about an identity some valid token was made under."""
+    """The keys of all entries that could match the origin of a valid token."""
     keys: set[_Key] = set()
     for token in tokens:
         origin = token.origin

@@ -1,7 +1,7 @@
 """Roles and bindings made while the cluster runs. Pure; implements `metadata.family.Family`.
 
 Built-in roles and those of the roles file are not here, but anybody can be bound to them: a binding names a
-role, wherever it is defined. Deleting a role ends its bindings, so that a name used again gives nobody a
+role, wherever it is defined. Deleting a role removes its bindings, so that a name used again gives nobody a
 right.
 """
 
@@ -39,13 +39,13 @@ class DynamicRole(Struct, frozen=True):
 
 
 class RolePut(Struct, frozen=True):
-    """A role came to be or has become another."""
+    """A role was created or changed."""
 
     role: DynamicRole
 
 
 class RoleDeleted(Struct, frozen=True):
-    """A role ceased to be, and with it its bindings."""
+    """A role was deleted, together with its bindings."""
 
     name: str
 
@@ -67,7 +67,7 @@ class RoleRevoked(Struct, frozen=True):
 class PutRole(Struct, frozen=True):
     """Create a role, or change the one there is if `replace`. Reply: the `DynamicRole`.
 
-    Refused with DUPLICATE_RESOURCE when it exists, INVALID_REQUEST for words that mean nothing.
+    Refused with DUPLICATE_RESOURCE when it exists, INVALID_REQUEST for invalid permissions.
     """
 
     role: DynamicRole
@@ -83,7 +83,7 @@ class DeleteRole(Struct, frozen=True):
 class GrantRole(Struct, frozen=True):
     """Give members (``user:alice``, ``group:staff``) a role. Reply: those that did not have it yet.
 
-    Whether the role exists is for the sender to know, who also sees the roles file.
+    The sender checks that the role exists, because it also sees the roles file.
     """
 
     role: str
@@ -149,7 +149,6 @@ class Roles:
         return tuple(self._members.get(role, ()))
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
-        """See the commands."""
         match command:
             case PutRole(role, replace):
                 return self._put(role, replace)
@@ -200,7 +199,6 @@ class Roles:
         return ((RoleGranted(role, added),) if added else ()), added
 
     def apply(self, event: Any, version: int) -> None:
-        """See `Family.apply`."""
         self.version = version
         match event:
             case RolePut(role):
@@ -220,7 +218,6 @@ class Roles:
                     del self._members[role]
 
     def events(self) -> Iterator[Any]:
-        """See `Family.events`."""
         for role in self.roles.values():
             yield RolePut(role)
         for name, members in self._members.items():

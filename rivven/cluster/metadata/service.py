@@ -1,6 +1,6 @@
 """The metadata service: the machine with its journal, the committed image, and producer ids.
 
-Driver. Reads go to `image` without waiting; changes go through `submit` and are in `image` when it returns.
+Reads go to `image` without waiting; changes go through `submit` and are in `image` when it returns.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class MetadataService:
             tasks,
         )
         self.disk_is_full: Callable[[], bool] = lambda: False
-        """Whether nothing may be created that would need more room."""
+        """Whether the disk is full, so that nothing may be created that needs more room."""
         self._ids = range(0)
         self._reserving = asyncio.Lock()
 
@@ -110,7 +110,7 @@ class MetadataService:
         return running_config(topic.configs, self.topic_defaults)
 
     def on_commit(self, listener: Callable[[tuple[Any, ...]], None]) -> None:
-        """Call `listener(events)` after each commit, when `image` holds it and before the asker hears."""
+        """Call `listener(events)` after each commit, when `image` holds it and before the reply is sent."""
         self._runner.on_commit.append(listener)
 
     # -- changing --------------------------------------------------------------------------------------------

@@ -35,7 +35,7 @@ class TokenSecret:
 
 
 class TokenOrigin(Struct, frozen=True):
-    """The identity from outside a token was made under, as far as its revocation must recognise it.
+    """The external identity that a token was issued under, with the fields that revocation needs.
 
     `kind` is jwt (`id` its ``jti``, then ``iss``, ``sub``, ``iat``) or certificate (`id` its SHA-256
     fingerprint in hex, its issuer, serial in hex): the members of `metadata.revocations.Revocable`.
@@ -53,9 +53,9 @@ class Token(Struct, frozen=True):
     """One API token. Times are wall clock milliseconds.
 
     `version` rises with each rotation; `previous` is the secret before the last one and counts as version - 1
-    until `previous_until_ms`. `scope` None is no ceiling. `local_owner` says that the owner was a user of
-    this cluster: the token then lives no longer than that user. `origin` is the identity from outside under
-    which it was made: it counts only while that does. `last_used_ms` may be an hour behind.
+    until `previous_until_ms`. `scope` None means no limit. `local_owner` says that the owner was a user of
+    this cluster: the token then lives no longer than that user. `origin` is the external identity it was
+    issued under, which must stay valid too. `last_used_ms` may be an hour behind.
     """
 
     token_id: str
@@ -89,14 +89,14 @@ class Token(Struct, frozen=True):
         return self.expires_at_ms if self.revoked_at_ms is None else self.revoked_at_ms
 
     def secrets(self, now_ms: int) -> tuple[tuple[int, TokenSecret], ...]:
-        """(version, secret) of what may prove the token now, the current one first."""
+        """(version, secret) of each secret that is accepted now, the current one first."""
         current = (self.version, self.secret)
         if self.previous is None or now_ms >= self.previous_until_ms:
             return (current,)
         return (current, (self.version - 1, self.previous))
 
     def may_renew(self, principal: Principal) -> bool:
-        """Owner and renewers may move or end the expiry (KIP-48)."""
+        """The owner and the renewers may renew or expire the token (KIP-48)."""
         return principal == self.owner or principal in self.renewers
 
 
@@ -113,7 +113,7 @@ class TokensUsed(Struct, frozen=True):
 
 
 class TokensForgotten(Struct, frozen=True):
-    """Tokens that ended long ago and are no longer listed."""
+    """Tokens that expired or were revoked long ago and are no longer listed."""
 
     token_ids: tuple[str, ...]
 

@@ -31,29 +31,29 @@ TOKENS_MAX = 20_000
 """All tokens live in memory, about 2 KB each; ended ones count until they are forgotten."""
 
 TOKENS_PER_OWNER_MAX = 500
-"""Valid tokens of one owner: more is a program that issues in a loop, and it must not use up everybody's."""
+"""Valid tokens per owner. A program that issues tokens in a loop must not use up the cluster's limit."""
 
 LABEL_CHARACTERS_MAX = 128
 RENEWERS_MAX = 32
 SCOPE_ENTRIES_MAX = 64
 SCOPE_CHARACTERS_MAX = 512
 ORIGIN_CHARACTERS_MAX = 2_048
-"""Of each name in an origin: as long as what a revocation can name."""
+"""The limit for each name in an origin. It equals the longest name that a revocation can hold."""
 
 CIDRS_MAX = 32
-"""Each is looked at with every login of the token."""
+"""Every address range is checked at every login with the token."""
 
 LIFETIME_MAX_MS = 3_660 * 86_400_000
-"""Ten years: a token without an end is a password nobody changes."""
+"""Ten years, because a token that never expires is like a password that is never changed."""
 
 OVERLAP_MAX_MS = 30 * 86_400_000
 """How long an old secret may live beside its successor."""
 
 LISTED_AFTER_END_MS = 7 * 86_400_000
-"""An ended token stays in lists for a week, so that its owner sees why a client is refused."""
+"""An expired or revoked token stays listed for a week, so that its owner sees why a client is refused."""
 
 FORGOTTEN_AT_ONCE_MAX = 200
-"""Ended tokens forgotten by one issue; it adds one, so the number falls."""
+"""Invalid tokens removed each time a token is issued. Only one is added, so the total falls."""
 
 USES_MAX = 1_000
 """Last uses in one event, so that a record stays below 100 KB."""
@@ -90,7 +90,7 @@ class RenewToken(Struct, frozen=True):
 
 
 class ExpireToken(Struct, frozen=True):
-    """As `RenewToken`, for an earlier end; a negative period revokes it at once. Reply: the `Token`."""
+    """Like `RenewToken`, for an earlier expiry. A negative period revokes at once. Reply: the `Token`."""
 
     digest: bytes
     by: Principal
@@ -98,13 +98,13 @@ class ExpireToken(Struct, frozen=True):
 
 
 class RevokeToken(Struct, frozen=True):
-    """End a token for good. Reply: the `Token`; one that has ended already stays as it is."""
+    """Revoke a token permanently, unless it is already invalid. Reply: the `Token`."""
 
     token_id: str
 
 
 class RevokeTokensOf(Struct, frozen=True):
-    """End every token that belongs to an owner (who is no more). Reply: how many."""
+    """Revoke all tokens of an owner that no longer exists. Reply: how many."""
 
     owner: Principal
 
@@ -155,11 +155,11 @@ class Tokens:
         return len(self._tokens)
 
     def __iter__(self) -> Iterator[Token]:
-        """Tokens in the order of their issue, ended ones among them for a week."""
+        """Tokens in the order of their issue. Expired and revoked ones are included for a week."""
         return iter(self._tokens.values())
 
     def find(self, token_id: str) -> Token | None:
-        """The token with this id, ended or not."""
+        """The token with this id, valid or not."""
         return self._tokens.get(token_id)
 
     def id_of(self, digest: bytes) -> str | None:
@@ -173,7 +173,6 @@ class Tokens:
     # -- deciding --------------------------------------------------------------------------------------------
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[Events, Any]:
-        """See `Family.decide`."""
         match command:
             case IssueToken():
                 return self._issue(command, now_ms)
@@ -199,7 +198,7 @@ class Tokens:
                 raise TypeError(f"not a command about tokens: {type(command).__name__}")
 
     def revoked_with(self, owner: Principal, now_ms: int) -> Events:
-        """What ends every valid token of an owner who goes."""
+        """The events that revoke all valid tokens of a deleted owner."""
         living = [token for token in self.of_owner(owner) if token.state(now_ms) == "active"]
         return tuple(TokenStored(replace(token, revoked_at_ms=now_ms)) for token in living)
 
@@ -237,7 +236,7 @@ class Tokens:
         return events, token
 
     def _forgettable(self, now_ms: int) -> tuple[str, ...]:
-        """Tokens whose time in the lists is over; with a full house also those that ended just now."""
+        """Tokens whose listing period is over. At the token limit, recently invalid ones count too."""
         grace_ms = LISTED_AFTER_END_MS if len(self._tokens) < TOKENS_MAX else 0
         return tuple(self._ends.due(now_ms - grace_ms, FORGOTTEN_AT_ONCE_MAX)[0])
 
@@ -289,7 +288,6 @@ class Tokens:
     # -- changing --------------------------------------------------------------------------------------------
 
     def apply(self, event: Any, version: int) -> None:
-        """See `Family.apply`."""
         match event:
             case TokenStored(token):
                 self._forget(token.token_id, keep_place=True)
@@ -323,7 +321,6 @@ class Tokens:
             del self._by_owner[token.owner]
 
     def events(self) -> Iterator[Any]:
-        """See `Family.events`."""
         return (TokenStored(token) for token in self._tokens.values())
 
 
@@ -336,7 +333,7 @@ def _check_active(token: Token, now_ms: int) -> None:
 
 
 def _check_issue(command: IssueToken) -> None:
-    """Bounds; what a scope or an address range means is checked by who knows it."""
+    """Check the bounds. The meaning of scopes and address ranges is checked elsewhere."""
     if not 0 < command.lifetime_ms <= LIFETIME_MAX_MS or command.validity_ms <= 0:
         raise InvalidRequest("a token lives at least a millisecond and at most ten years")
     if len(command.label) > LABEL_CHARACTERS_MAX or not command.label.isprintable():

@@ -1,4 +1,4 @@
-"""Every topic setting a client may name: those this broker works by, and Kafka's that have one value here.
+"""All topic settings a client may name: those this broker implements, and Kafka's that are fixed here.
 
 Pure. `config.topic_settings` is the table of the former. The latter are kept as they were given, since tools
 compare what they read with what they wrote. An empty cleanup.policy is Kafka 4's "keep everything".
@@ -58,7 +58,7 @@ def canonical(setting: Setting, text: str) -> str:
 
 
 def running_config(own: Mapping[str, str], defaults: Mapping[str, str]) -> TopicConfig:
-    """What a topic with these settings of its own runs with. Raises SettingError for contradictions.
+    """The effective configuration of a topic with these settings. Raises SettingError for contradictions.
 
     Equal inputs give the same object, as with `topic_config`.
     """

@@ -54,14 +54,14 @@ class Topic(Struct, frozen=True):
 
 
 class TopicsView(Struct, frozen=True):
-    """The topics of one moment: no later change shows in it."""
+    """A snapshot of the topics, which later changes do not affect."""
 
     topics: Mapping[str, Topic]
     topics_by_id: Mapping[UUID, Topic]
 
 
 class TopicCreated(Struct, frozen=True):
-    """A topic came to be; `configs` are its own settings, as text by Kafka name."""
+    """A topic was created; `configs` are its own settings, as text by Kafka name."""
 
     name: str
     topic_id: UUID
@@ -71,7 +71,7 @@ class TopicCreated(Struct, frozen=True):
 
 
 class TopicDeleted(Struct, frozen=True):
-    """A topic ceased to be; its id never returns."""
+    """A topic was deleted. Its id is never reused."""
 
     topic_id: UUID
 
@@ -328,7 +328,7 @@ def _check_name(topics: Topics, command: CreateTopic) -> None:
     if existing == name:
         raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
     if existing is not None:
-        # The other name is not told: the asker may not be allowed to see it.
+        # Do not reveal the other name, because the client may not be allowed to see it.
         raise RivvenError(
             "a topic exists whose name differs only in '.' and '_', which metrics cannot tell apart",
             ErrorCode.INVALID_TOPIC_EXCEPTION,

@@ -30,7 +30,7 @@ SALT_BYTES_MAX = 1_024
 """Far above the 16 to 32 bytes in use; the salt travels in every login."""
 
 USER_CHARACTERS_MAX = 256
-"""A user name stands in every decision's cache key and in logs."""
+"""A user name appears in every decision's cache key and in logs."""
 
 USERS_MAX = 100_000
 """All credentials live in memory, about 1 KB per user."""
@@ -42,7 +42,7 @@ GROUPS_PER_USER_MAX = 100
 """Every group is looked up in every decision about the user."""
 
 GROUP_CHARACTERS_MAX = 256
-"""As user names: a group stands in rules, cache keys and logs."""
+"""The same limit as for user names, because a group appears in rules, cache keys and logs."""
 
 
 class UserSettings(Struct, frozen=True):
@@ -54,7 +54,7 @@ class UserSettings(Struct, frozen=True):
 
 
 DEFAULTS = UserSettings()
-"""What holds for a user nobody said anything about."""
+"""The settings of a user that has none of its own."""
 
 
 class UserSettingsChanged(Struct, frozen=True):
@@ -71,8 +71,8 @@ class UserForgotten(Struct, frozen=True):
 
 
 class AlterUser(Struct, frozen=True):
-    """Enable or disable a user (None: as it is), add it to groups and take it out of groups, and make a super
-    user one like others.
+    """Enable or disable a user (None leaves it), add it to or remove it from groups, or turn a super user
+    into an ordinary one.
 
     Reply: the `UserSettings` that hold now. Refused with RESOURCE_NOT_FOUND when there is no such user.
     """
@@ -120,7 +120,7 @@ class UserSettingsFamily:
         self._settings: dict[str, UserSettings] = {}
 
     def settings(self, user: str) -> UserSettings:
-        """What holds for a user, whether it exists or not."""
+        """The effective settings of a user, whether it exists or not."""
         return self._settings.get(user, DEFAULTS)
 
     def has_settings(self, user: str) -> bool:
@@ -132,7 +132,6 @@ class UserSettingsFamily:
         return frozenset(group for settings in self._settings.values() for group in settings.groups)
 
     def super_users(self) -> Iterator[str]:
-        """Every super user."""
         return (user for user, settings in self._settings.items() if settings.super_user)
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], UserSettings]:
@@ -149,7 +148,6 @@ class UserSettingsFamily:
         return events, wanted
 
     def apply(self, event: Any, version: int) -> None:
-        """See `Family.apply`."""
         self.version = version
         if isinstance(event, UserSettingsChanged) and event.settings != DEFAULTS:
             self._settings[event.user] = event.settings
@@ -157,7 +155,6 @@ class UserSettingsFamily:
             self._settings.pop(event.user, None)
 
     def events(self) -> Iterator[Any]:
-        """See `Family.events`."""
         return (UserSettingsChanged(user, settings) for user, settings in self._settings.items())
 
 
@@ -286,8 +283,8 @@ def _verifier(document: dict[str, Any]) -> ScramVerifier:
 
 
 def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[Any, ...], Result]:
-    """See `AlterScram`. The tokens of a user that goes end with it, in the same step: whoever gets the name
-    later must not find them, whenever the broker crashed."""
+    """See `AlterScram`. A deleted user's tokens are revoked in the same step, so that even after a crash a
+    later user of that name cannot inherit them."""
     changes: list[ScramDeletion | ScramUpsertion] = [*command.deletions, *command.upsertions]
     mentions = Counter((change.user, change.mechanism) for change in changes)
     results: Result = {}
@@ -324,7 +321,7 @@ def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[A
 
 
 def _is_last(image: Image, user: str, changes: list[Any]) -> bool:
-    """Whether a user loses its last credential; it takes its settings along: the name may be used again."""
+    """Whether a user loses its last credential. Its settings go too, because the name may be reused."""
     left = {verifier.mechanism for verifier in image.of(Credentials).verifiers(user)}
     for change in changes:
         if isinstance(change, ScramUpserted):
@@ -386,7 +383,7 @@ def _check_user(user: str) -> None:
 
 
 def check_room(image: Image, added: int) -> None:
-    """Raises RivvenError when there cannot be so many more users."""
+    """Raises RivvenError if this many more users would exceed the limit."""
     if image.of(Credentials).user_count + added > USERS_MAX:
         raise RivvenError(f"there can be at most {USERS_MAX} users", ErrorCode.POLICY_VIOLATION)
 
@@ -406,7 +403,7 @@ class DynamicUser(Struct, frozen=True):
 
 
 class DynamicUsers:
-    """The users of the committed image, put together from their parts; satisfies what authn asks for."""
+    """The users of the committed image, assembled from their parts for authentication."""
 
     def __init__(self, image: Callable[[], Image]) -> None:
         self._image = image
