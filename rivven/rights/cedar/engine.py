@@ -44,15 +44,6 @@ _NOT_A_USER = Decision.no_opinion("policies are about users", engine=ENGINE)
 _NO_WORD = Decision.no_opinion("policies have no word for it", engine=ENGINE)
 
 
-class NoRoles:
-    """`Memberships` where roles do not exist."""
-
-    version = 0
-
-    def roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
-        return ()
-
-
 class Rules:
     """Compiled policies. Compiling takes 0.1 ms per policy, so keep it off a serving event loop."""
 

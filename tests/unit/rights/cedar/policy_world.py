@@ -7,9 +7,10 @@ from pathlib import Path
 
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.cedar.book import Policy, PolicyBook
-from rivven.rights.cedar.engine import CedarAuthorizer, Memberships, NoRoles, Rules
+from rivven.rights.cedar.engine import CedarAuthorizer, Rules
 from rivven.rights.cedar.policies import load_policies, load_schema
 from rivven.rights.cedar.store import read_rules
+from rivven.rights.roles import Memberships, NoRoles
 from rivven.types import Operation, Principal, ResourceType
 
 HOUR_MS = 3_600_000

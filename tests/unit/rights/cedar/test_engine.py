@@ -9,7 +9,8 @@ import pytest
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Subject, Verdict
 from rivven.rights.cedar import binding
 from rivven.rights.cedar import engine as engine_module
-from rivven.rights.cedar.engine import CedarAuthorizer, NoRoles
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.roles import NoRoles
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 from tests.unit.rights.cedar.policy_world import (
     Roles,
