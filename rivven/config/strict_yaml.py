@@ -18,6 +18,8 @@ try:
 except ImportError:  # PyYAML built without libyaml
     from yaml import SafeLoader as _SafeLoader  # type: ignore[assignment]
 
+KeyPath = tuple[str | int, ...]
+
 NESTING_MAX = 20  # the file needs five levels; some ten thousand exhaust the stack of libyaml's composer
 
 
@@ -98,16 +100,14 @@ def parse_mapping(content: bytes, *, typed: bool = False) -> dict[str, Any]:
     return value
 
 
-def lines_of(content: bytes) -> dict[tuple[str | int, ...], int]:
+def lines_of(content: bytes) -> dict[KeyPath, int]:
     """The line of every key and list entry, by the path that leads to it; for a text `parse_mapping` took."""
-    found: dict[tuple[str | int, ...], int] = {}
+    found: dict[KeyPath, int] = {}
     _collect_lines(yaml.compose(decoded(content), _Loader), (), found)
     return found
 
 
-def _collect_lines(
-    node: yaml.Node | None, path: tuple[str | int, ...], found: dict[tuple[str | int, ...], int]
-) -> None:
+def _collect_lines(node: yaml.Node | None, path: KeyPath, found: dict[KeyPath, int]) -> None:
     if isinstance(node, yaml.MappingNode):
         for key, value in node.value:
             below = (*path, key.value)

@@ -18,8 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from rivven.config.amounts import truth_of
-from rivven.config.strict_yaml import YamlProblem, parse_mapping
-from rivven.config.yaml_lines import KeyPath, key_lines
+from rivven.config.strict_yaml import KeyPath, YamlProblem, lines_of, parse_mapping
 from rivven.identity.password_verifiers import Argon2Password
 from rivven.identity.users import FileUser, check_user_name
 from rivven.protocol.scram import ScramVerifier, parse_verifier
@@ -47,7 +46,7 @@ def parse_users(text: bytes, source: str) -> dict[str, FileUser]:
     except YamlProblem as problem:
         where = f"{source}: {problem.where}" if problem.where else source
         raise UsersFileError(f"{where}: {problem.reason}") from None
-    reading = _Reading(source, key_lines(text))
+    reading = _Reading(source, lines_of(text))
     users = reading.users(document)
     if reading.problems:
         raise UsersFileError("\n".join(reading.problems[:PROBLEMS_MAX]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.config.yaml_lines import key_lines
+from rivven.config.strict_yaml import lines_of
 
 TEXT = b"""\
 # a comment
@@ -17,7 +17,7 @@ users:
 
 
 def test_keys_and_entries_have_the_line_they_start_on() -> None:
-    assert key_lines(TEXT) == {
+    assert lines_of(TEXT) == {
         ("users",): 2,
         ("users", "alice"): 3,
         ("users", "alice", "roles"): 4,
@@ -31,4 +31,4 @@ def test_keys_and_entries_have_the_line_they_start_on() -> None:
 
 
 def test_an_empty_text_has_none() -> None:
-    assert key_lines(b"") == {}
+    assert lines_of(b"") == {}
