@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from struct import Struct
 from struct import error as struct_error
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 from uuid import UUID
 
 from rivven.clock import Clock
@@ -22,6 +22,7 @@ from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log import framed_file, true_times
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction import ClosedSegment
+from rivven.log.compactor import Workers
 from rivven.log.examination import Examined, Place
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
@@ -57,12 +58,6 @@ class Unreadable(NamedTuple):
     position: int
     first_offset: int
     last_offset: int
-
-
-class Workers(Protocol):
-    """Runs a named function on plain values elsewhere (`workers.WorkerPool`)."""
-
-    async def run(self, name: str, *args: Any) -> Any: ...
 
 
 class Examination(NamedTuple):
