@@ -31,7 +31,7 @@ _Matched = m.DeleteAclsResponse.DeleteAclsMatchingAcl
 DENIED = "not authorised"
 
 RULES_AT_ONCE = 500
-"""Rules added or removed by one command, while everybody waits."""
+"""Rules added or removed by one command, which blocks the event loop."""
 
 _Code = TypeVar("_Code", bound=IntEnum)
 

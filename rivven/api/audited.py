@@ -30,7 +30,7 @@ from rivven.protocol.pieces import abreast
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
 CHANGES_MAX = 1000
-"""Named one by one per request; what is beyond is said as a number. Kafka's tools batch by the hundred."""
+"""Changes listed per request; the rest are only counted. Kafka's tools batch by the hundred."""
 
 
 class Change(NamedTuple):

@@ -23,7 +23,7 @@ _Altered = m.AlterUserScramCredentialsResponse.AlterUserScramCredentialsResult
 DENIED = "not authorised"
 
 USERS_AT_ONCE = 100
-"""Users whose credentials one command changes, while everybody waits."""
+"""Users whose credentials are changed by one command, which blocks the event loop."""
 
 
 def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:

@@ -27,7 +27,7 @@ EXPIRE_DELEGATION_TOKEN_RULES = (Filter(),)
 DESCRIBE_DELEGATION_TOKEN_RULES = (Filter(),)
 
 PERIOD_MAX_MS = 2**53
-"""Longer periods mean forever, and a token's own end bounds them; the sum with the time stays an int64."""
+"""Longer periods mean the token's maximum lifetime. This plus the current time still fits an int64."""
 
 
 def create_failed(_request: Any, _version: int, code: ErrorCode) -> Any:

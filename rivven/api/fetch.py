@@ -78,7 +78,7 @@ class _Wanted:
         self.max_bytes = max_bytes
         self.entry = entry
         self.available = 0
-        """Bytes below the high watermark when it was last looked at, up to min_bytes."""
+        """Bytes below the high watermark at the last check, up to min_bytes."""
 
     @property
     def must_answer(self) -> bool:

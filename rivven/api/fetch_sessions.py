@@ -16,9 +16,9 @@ from rivven.types import Principal
 
 NO_SESSION: Final = 0
 INITIAL_EPOCH: Final = 0
-"""Of a full request that would like a session."""
+"""The epoch of a full request that asks for a session."""
 FINAL_EPOCH: Final = -1
-"""Of a full request that wants none."""
+"""The epoch of a full request that wants no session."""
 EPOCH_MAX: Final = 2**31 - 1
 
 SESSIONS_MAX: Final = 1_000
@@ -26,12 +26,12 @@ SESSIONS_MAX: Final = 1_000
 PARTITIONS_MAX: Final = 200_000
 """Over all sessions: some 70 MB."""
 PARTITIONS_OF_ONE_MAX: Final = 10_000
-"""Of one session, which is freed in one go: 3 ms. Who reads more names all of them each time."""
+"""The limit per session, which takes 3 ms to free. A client that reads more must send full requests."""
 IDLE_SECONDS: Final = 120.0
-"""A session used within this time makes room for no other; Kafka waits as long."""
+"""A session used within this time is not evicted, as in Kafka."""
 
 TOPIC_IDS_SINCE: Final = 13
-"""Of Fetch: topics are named by id."""
+"""The first Fetch version that names topics by id."""
 
 TopicKey = str | UUID
 """How a request names its topics: by name before version 13, by id since."""
@@ -82,12 +82,12 @@ class FetchSession:
         self.owner = owner
         self.by_id = by_id
         self.epoch = 1
-        """Of the next request."""
+        """The epoch that the next request must have."""
         self.busy = False
         """A request is being answered; it alone may change the session."""
         self.partitions: dict[tuple[TopicKey, int], _Followed] = {}
         self.counted = 0
-        """Its part of what all sessions hold."""
+        """This session's share of the total number of partitions."""
         self.used_s = 0.0
 
     def update(self, request: Any) -> Generator[None, None, None]:
@@ -149,7 +149,7 @@ class FetchSessions:
         self._sessions_max = sessions_max
         self._partitions_max = partitions_max
         self._sessions: dict[int, FetchSession] = {}
-        """The one used longest ago first."""
+        """The least recently used session comes first."""
         self._partitions = 0
 
     def __len__(self) -> int:

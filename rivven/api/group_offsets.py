@@ -34,7 +34,7 @@ NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-
 """What a partition without a committed offset answers, without an error."""
 
 OFFSETS_AT_ONCE = 500
-"""Offsets committed or removed by one command: each is a record to write, and everybody waits meanwhile."""
+"""Offsets committed or removed by one command. Each is a record to write, which blocks the event loop."""
 
 
 # -- who may ------------------------------------------------------------------------------------------------

@@ -36,7 +36,7 @@ from rivven.types import Operation, ResourceType
 _log = logging.getLogger("rivven.api.groups")
 
 REASON_CHARACTERS_MAX = 255
-"""Of a client's own explanation in the log (KIP-800 has clients cut it there)."""
+"""The longest client-supplied reason that is logged. KIP-800 has clients truncate at this length."""
 
 _Coordinator = m.FindCoordinatorResponse.Coordinator
 _JoinedMember = m.JoinGroupResponse.JoinGroupResponseMember
@@ -59,8 +59,8 @@ GROUP_TYPE = "Classic"
 """The only type of group there is here (ListGroups v5)."""
 
 NO_TRANSACTIONS = "transactions are not supported by this broker: unset transactional.id"
-"""With TRANSACTIONAL_ID_AUTHORIZATION_FAILED, the one code at which Java, librdkafka and aiokafka all give
-up at once: librdkafka asks again for ever after any other."""
+"""Sent with TRANSACTIONAL_ID_AUTHORIZATION_FAILED, the only code at which Java, librdkafka and aiokafka all
+give up at once. librdkafka retries any other forever."""
 
 _NOT_FOUND_TEXT = "the group does not exist"
 

@@ -21,8 +21,8 @@ NONE = -1
 """A producer id or epoch that is not there."""
 
 NO_TRANSACTIONS = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-"""What a transactional producer hears, allowed or not: of the codes whose sense is near, the one at which
-Java, librdkafka and aiokafka all give up at once (librdkafka asks again for ever after any other)."""
+"""The error for every transactional producer, authorised or not. Of the fitting codes, only this one makes
+Java, librdkafka and aiokafka all give up at once. librdkafka retries any other forever."""
 
 
 def init_producer_id_failed(_request: Any, _version: int, code: ErrorCode) -> Any:

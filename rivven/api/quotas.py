@@ -21,7 +21,7 @@ _Altered = m.AlterClientQuotasResponse
 DENIED = "not authorised"
 
 ENTITIES_AT_ONCE = 100
-"""Entities whose quotas one command changes, while everybody waits."""
+"""Entities whose quotas are changed by one command, which blocks the event loop."""
 
 
 def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:

@@ -17,8 +17,8 @@ from rivven.rights.authorizer import Subject
 from rivven.types import ANONYMOUS
 
 CLIENT_ID_CHARACTERS_MAX = 256
-"""As many as a quota can name. Kafka sends up to 32 KiB, and what is remembered by client id - quotas, counts
-of the audit trail - would hold all of it."""
+"""The longest id that a quota can name. Kafka allows 32 KiB, which quotas and audit counters would otherwise
+keep in memory for each client id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,23 +46,22 @@ class Session:
     connected_at_ms: int = 0
     subject: Subject | None = None
     now_ms: Callable[[], int] = lambda: sys.maxsize
-    """What its ends are compared with (see `count_on`); without a clock, whatever has an end is over."""
+    """The clock for expiry times (see `count_on`). Without one, anything that can expire has expired."""
     expires_at_ms: int | None = None
-    """When the identity ends, by the clock as it was at the login."""
+    """When the identity expires, by the clock as it was at the login."""
     renew_by_ms: int | None = None
-    """When a new login must have come at the latest: the end of what a new login can renew, which leaves out
-    a client certificate beside it."""
+    """The deadline for a new login. It ignores a client certificate, which a login cannot renew."""
     credential: Credential = NO_CREDENTIAL
     certificate: Credential | None = None
     """The client certificate of the TLS connection, when SASL says who the client is."""
     certificate_expires_at_ms: int | None = None
     still_trusted: Callable[[], str | None] = lambda: None
-    """Why the client certificate of the connection no longer counts, None while it does or there is none."""
+    """Returns why the client certificate is no longer trusted, or None if it is trusted or absent."""
     client_software: str = ""
     closing: str = ""
     """Why the connection must close once pending answers have left; empty while it may go on."""
     ended: bool = False
-    """Whether the identity was taken away: even what is closing anyway must hurry then."""
+    """Whether the identity was revoked. Even a connection that is already closing must then hurry."""
     closer: Callable[[str], None] | None = None
     """How the connection is told that its session has ended."""
     id: str = field(init=False)

@@ -59,9 +59,9 @@ UNAUDITED = frozenset(
         ApiKey.DESCRIBE_CLIENT_QUOTAS,
     }
 )
-"""What reads, and what clients do with their own data and groups: their decisions are recorded, and the
-topics that Metadata makes on first mention by whoever makes them. Everything else is an administrative
-change."""
+"""APIs that read, or that act on a client's own data and groups. Only their authorisation decisions are
+recorded. Topics that Metadata creates are audited where they are created. All other APIs are administrative.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,15 +26,15 @@ GROUP_APIS = frozenset(
         ApiKey.OFFSET_FETCH,
     }
 )
-"""Clients send these on a connection of their own, which must not be silent for long: members that are not
-heard of lose their partitions, and everybody else in the group works for that."""
+"""Clients send these on a separate connection, which must not be muted for long. A member that misses its
+heartbeats loses its partitions, and the whole group has to rebalance."""
 
 GROUP_THROTTLE_MS_MAX = 1000
 """A third of a usual heartbeat interval, and what Kafka's request quota waits at most."""
 
 TOPIC_CHARACTERS_KEPT = 250
-"""One more than a topic's name can have: what is remembered of names that clients make up must end, and no
-topic pays for them."""
+"""One more than the longest topic name. This bounds the memory for invented names, and a truncated name is
+never charged to a real topic."""
 
 PartitionsOf = Callable[[str], int]
 """Partitions of a topic by name, 0 when there is none."""

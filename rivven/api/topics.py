@@ -31,14 +31,14 @@ _Shrunk = m.DeleteRecordsResponse.DeleteRecordsPartitionResult
 _ShrunkTopic = m.DeleteRecordsResponse.DeleteRecordsTopicResult
 
 HIGH_WATERMARK = -1
-"""As offset of DeleteRecords: everything there is."""
+"""As the offset of DeleteRecords, this means all records."""
 
 NO_LOW_WATERMARK = -1
 
 DENIED = "not authorised"
 
 CHANGES_AT_ONCE = 100
-"""Topics changed by one commit of the metadata: each takes some 50 µs, and everybody waits meanwhile."""
+"""Topics changed by one commit of the metadata. Each blocks the event loop for about 50 µs."""
 
 EntriesOf = Callable[[Topic], list[ConfigEntry]]
 """All settings of a topic, for the answer of CreateTopics v5+."""

@@ -62,7 +62,7 @@ _SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
 """An installed sink is a callable of its options (texts) that returns a `rivven.audit.sinks.AuditSink`."""
 
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
-"""As other topics; the file is the record, the topic is for whoever follows it."""
+"""Ordinary settings are enough: the file is the authoritative record, and the topic is for consumers."""
 
 KEY_DIRECTORY = "audit"
 """Below the data directory: the public keys, and the log unless the configuration puts it elsewhere."""

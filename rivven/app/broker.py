@@ -82,7 +82,7 @@ class Broker:
         self._storage = Storage(config, self._clock, self._metrics, self._client_workers)
         self._cleaner_workers = WorkerPool(job_seconds_max=CLEANING_SECONDS_MAX, niceness=NICENESS)
         self._rewritten_now: set[PartitionKey] = set()
-        """Partitions whose segments compaction or re-encryption is exchanging."""
+        """Partitions whose segments are being replaced by compaction or re-encryption."""
         self._metadata: MetadataService | None = None
         self._authentication: Authentication | None = None
         self._groups: GroupCoordinator | None = None

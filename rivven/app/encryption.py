@@ -49,16 +49,16 @@ from rivven_keys.provider import (
 _log = logging.getLogger("rivven.keys")
 
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.2, 5.0
-"""Between two questions to a provider that is out of reach: doubled each time, shortened by up to half."""
+"""The delay before retrying an unreachable provider. It doubles each time, minus up to half as jitter."""
 
 GONE_SECONDS = 5.0
-"""How long a start asks again for a key that a service does not find: it may have been changed just now."""
+"""How long a start retries a key that the service does not find, since it may have just been changed."""
 
 JOURNAL_MARK = "metadata-journal"
-"""In the key store once the metadata is sealed: a plain journal in its place was put there by somebody."""
+"""Marks in the key store that the metadata is sealed. A plain journal then means tampering."""
 
 ORPHANS_NAMED_MAX = 5
-"""Topics without a topic that a warning names."""
+"""A warning names at most this many unknown topics that still have keys."""
 
 
 class OpenedKeys(NamedTuple):
@@ -68,7 +68,7 @@ class OpenedKeys(NamedTuple):
     store: KeyStore
     metadata_key: MetadataKey
     made: bool
-    """Nothing was there before."""
+    """Whether the keys were just created."""
 
 
 class Encryption:
@@ -147,7 +147,7 @@ class KnownKeys:
     def __init__(self, provider: BuiltInProvider) -> None:
         self._provider = provider
         self._turn = asyncio.Lock()
-        """Whoever may create topics may ask; the provider hears one question at a time."""
+        """Anyone who may create topics can cause a check, so the provider gets only one at a time."""
 
     async def check(self, name: str) -> None:
         """Raises InvalidConfig when the provider has no such key, ProviderUnavailable when it cannot say."""

@@ -44,7 +44,7 @@ from rivven.records.limits import RecordLimits
 from rivven.telemetry import Metrics
 
 METADATA_VERSION = 25
-"""Kafka 4.0's (4.0-IV3), whose protocol this is: consoles read off it what the broker can do."""
+"""The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
 FEATURES = {"metadata.version": (METADATA_VERSION, METADATA_VERSION)}
 
 

@@ -30,7 +30,7 @@ OTHER_DESCRIPTORS = 128
 trail, pipes of worker processes, a few callers of the Admin API and of /metrics."""
 
 CONNECTIONS_MIN = 16
-"""However few descriptors there are."""
+"""This many connections are allowed, however few descriptors there are."""
 
 _log = logging.getLogger("rivven.app")
 

@@ -24,7 +24,7 @@ from rivven.log.workers import WorkerPool
 from rivven.telemetry import Metrics
 
 PARTITIONS_TO_SETTLE = 500
-"""So many new ones are worth it."""
+"""The number of new partitions from which `settle_partitions` is worthwhile."""
 
 
 def make_metadata(config: Config, storage: Storage, clock: Clock, tasks: Tasks) -> MetadataService:

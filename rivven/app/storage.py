@@ -53,10 +53,10 @@ OPEN_FILES_MIN, OPEN_FILES_MAX = 64, 4096
 open; each costs about 200 bytes."""
 
 SCARCE_SECONDS = 2.0
-"""Between two passes of retention while there is no room for records: an operator has shortened it, maybe."""
+"""The interval of retention passes while the disk is full, in case an operator has shortened retention."""
 
 RETENTION_LOGS_PER_TURN = 32
-"""Logs looked at by retention before other tasks get a turn: a look without a deletion takes some 10 µs."""
+"""Retention checks this many logs before it yields. A check without a deletion takes about 10 µs."""
 
 
 class Storage:
@@ -74,7 +74,7 @@ class Storage:
         """The keys, where anything in the directory is, was or is to be encrypted."""
         self._private = ReservedFiles(PrivateFiles(), self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
-        """What the broker makes once; in the key store where there is one."""
+        """The secrets that the broker generates once. They are in the key store, if there is one."""
 
     def open(self) -> LogDirectory:
         """Lock and open the directory. Raises StartFailed."""

@@ -44,16 +44,16 @@ SEEN_MAX: Final = 100_000
 """Permissions remembered as used before; forgetting one only repeats its first-use event."""
 
 DENIED_BYTES_MAX: Final = 256 << 10
-"""Of lines about one principal's denials within a minute: some 400 different ones."""
+"""Bytes of lines about one principal's denials per minute, which is about 400 different denials."""
 
 ALLOWED_BYTES_MAX: Final = 16 << 20
-"""The same for what it was allowed, which others may want to look up: more topics than a broker holds."""
+"""The same limit for allowed decisions, which auditors look up. It covers more topics than a broker has."""
 
 LINE_BYTES: Final = 600
 """A line without the names that clients choose."""
 
 ESCAPED_BYTES: Final = 6
-"""Of a character that JSON does not write as it is."""
+"""The size of a character that JSON must escape."""
 
 Key = tuple[object, ...]
 
@@ -95,7 +95,7 @@ class Decisions:
     def __init__(self, *, each: bool) -> None:
         self._each = each
         self._by_subject: dict[int, tuple[Asking, dict[Asked, _Count]]] = {}
-        """By identity: the subject is held, so its id stays its own."""
+        """The key is `id(subject)`. The subject is kept alive, so that its id is not reused."""
         self._counts: dict[Key, _Count] = {}
         self._seen: OrderedDict[Key, None] = OrderedDict()
         self._together: dict[Key, _Count] = {}

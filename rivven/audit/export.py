@@ -115,7 +115,7 @@ _UNMAPPED: Final = (
     "details",
     "listener",
 )
-"""As the trail spells them, also where a class has a place for a part of them."""
+"""These fields are kept unchanged, even if a class also maps a part of them."""
 
 
 def to_ocsf(event: Event) -> dict[str, Any]:

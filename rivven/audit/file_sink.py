@@ -25,7 +25,7 @@ from rivven.log.files import File, Files
 from rivven.log.reserve import Ahead
 
 DIGITS: Final = 20
-"""Of the number in a rotated file's name: all of 64 bits, so that names sort as the chain goes."""
+"""The digits in a rotated file's name. They cover 64 bits, so that names sort in chain order."""
 
 REMOVED_AT_ONCE_MAX: Final = 1000
 """Files one rotation removes; a larger backlog goes at the next ones."""

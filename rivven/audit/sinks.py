@@ -159,7 +159,7 @@ class SinkQueue:
         self._broken = False
         self._full = False
         self._resting = False
-        """Between a failed attempt and the next."""
+        """Whether the queue is waiting to retry a failed attempt."""
         self._closing = False
         self._accepted_below = 0
         self._durable_below = 0

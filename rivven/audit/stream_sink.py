@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
 
 DELIVERY_SECONDS_MAX: Final = 10.0
-"""For one batch; then it is tried again with a new attempt of its own."""
+"""The deadline for delivering one batch, after which it is retried."""
 
 
 class StreamSink:

@@ -36,11 +36,11 @@ INTENT_SECONDS_MAX: Final = 10.0
 """A change waits this long for the required sinks; clients give an administrative request 30 s or more."""
 
 SCARCE_EVENTS_MAX: Final = 500
-"""Events recorded while the disk is full, 300 KB: the rest of what is kept back is for changes that make
-room. Later ones are counted, unless requests are to be held back rather than that."""
+"""Events recorded while the disk is full (300 KB). The rest of the reserve is for changes that free space.
+Later events are only counted, unless the policy is to block requests."""
 
 GROWING: Final = frozenset({"topic_create", "topic_alter"})
-"""Changes that are refused meanwhile."""
+"""Changes that are refused while the disk is full."""
 
 BEYOND_LIMIT: Final = 2
 """Where requests are held back while the backlog is full, those already running still add to it; beyond this
@@ -50,7 +50,7 @@ TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """For what is queued at shutdown; a sink that does not answer must not hold the broker."""
 
 LINES_AT_ONCE: Final = 50
-"""Chained before the event loop gets a turn: a line takes some 30 µs."""
+"""Lines chained before yielding to the event loop. A line takes about 30 µs."""
 
 
 class TrailSettings(Struct, frozen=True):

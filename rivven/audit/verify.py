@@ -34,14 +34,14 @@ FINDINGS_MAX: Final = 100
 UNSIGNED_MAX: Final = 3 * CHECKPOINT_LINES
 """The trail signs every CHECKPOINT_LINES lines; one batch of a sink may come in between, and a crash."""
 UNSIGNED_SECONDS_MAX: Final = 5 * PERIOD_SECONDS
-"""The trail signs what a minute brought before it goes on, whatever the clock did in between."""
+"""The trail signs each minute's lines before it continues, even if the clock has jumped."""
 NOTHING_SIGNED: Final = (
     "no line is signed: the chain was written anew, or its first start crashed before it could sign"
 )
 """A start signs at once, so a crash leaves such a chain in its first moments only, until the next start."""
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
-"""A start: what came before may be as old as the crash before it."""
+"""Marks a start. The lines before it may be as old as the preceding crash."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ _EXAMPLES: dict[str, str] = {
     "rate_limiting.per_client": "{requests_per_second: 10000, burst: 1000}",
     "rate_limiting.per_topic": "{requests_per_second: 50000, burst: 5000}",
 }
-"""Values for keys without a default that says something."""
+"""Example values for keys that have no useful default."""
 
 _COMMENT_WIDTH = 100
 

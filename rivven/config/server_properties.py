@@ -34,7 +34,7 @@ _INSTEAD = {
     ),
     "use metrics: {bind: ...}, in Prometheus' format": r"metric\.reporters|metrics\..*|.*\.jmx\..*",
 }
-"""By the advice, the names it is for; the first that fits counts."""
+"""Maps each piece of advice to the names it applies to. The first match is used."""
 
 
 def instead_of(name: str) -> str:

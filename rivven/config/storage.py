@@ -147,7 +147,7 @@ class VaultConfig(Strict):
 
 
 _SOURCES = {"file": KeyringConfig(), "kms": KmsConfig(), "vault": VaultConfig(), "options": dict[str, str]()}
-"""The sections of one key source only, and what they are when nobody wrote them."""
+"""The sections that belong to a single key source, with their defaults."""
 
 
 class EncryptionConfig(Strict):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 Judge = Callable[[Sequence[bytes]], Callable[[], str | None]]
-"""From a client's chain (DER, its own certificate first) to what says at any time why it is not trusted."""
+"""Takes a client's chain (DER, leaf first). Returns a function that says why it is not trusted now."""
 
 SCOPE_KEY = "rivven.peer"
 

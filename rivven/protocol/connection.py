@@ -38,7 +38,7 @@ SCRATCH_BYTES: Final = 64 * 1024
 """Room for one read of small requests."""
 
 FIRST_ALLOCATION_UNAUTHENTICATED: Final = 16 * 1024
-"""What a stranger gets for an announced size alone; then the buffer doubles as bytes arrive."""
+"""The first allocation for a frame before authentication. The buffer then doubles as bytes arrive."""
 
 FIRST_ALLOCATION: Final = 1024 * 1024 + 64 * 1024
 """The same after authentication: a Produce request of the usual `max.message.bytes` needs no second one."""
@@ -106,7 +106,7 @@ class Connection:
         self._held: dict[int, Sequence[Buffer] | None] = {}
         self._held_bytes = 0
         self.failure: ProtocolError | None = None
-        """What was wrong behind the frames of the last read: the driver starts those, then must close."""
+        """An error after the complete frames of the last read. The driver starts those, then closes."""
 
     @property
     def pending(self) -> int:

@@ -36,7 +36,7 @@ MESSAGE_BYTES_MAX: Final = 8192
 """Longest message parsed: a delegation token id and two nonces are far below it."""
 
 _EXTENSION: Final = re.compile(r"[A-Za-z]+")
-"""RFC 5802 has one letter; Kafka's own has a word."""
+"""RFC 5802 names an extension with one letter, but Kafka uses a word."""
 
 _NONCE: Final = re.compile(r"[\x21-\x2b\x2d-\x7e]+")
 

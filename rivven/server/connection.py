@@ -37,7 +37,7 @@ WRITE_HIGH_WATER_BYTES = 1 << 20
 """Above this many unsent answer bytes the connection is not read and starts no further request."""
 
 ENDED_SECONDS_MAX = 0.5
-"""Time for answers in flight once a session was ended: whoever lost a right is gone within a second."""
+"""The time for answers in flight after a session was ended, so that it closes within a second."""
 
 _PARKED = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
 """Requests that may wait long for others; a draining server does not wait for them."""

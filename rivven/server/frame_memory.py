@@ -15,8 +15,8 @@ LEASED_FRAME_BYTES = 128 * 1024
 are bounded by connections times requests in flight."""
 
 LEASED_STRANGER_FRAME_BYTES = 16 * 1024
-"""The same before authentication, from a budget of its own: whoever has not logged in must not be able to
-make those who have wait."""
+"""The same threshold before authentication. These frames have their own budget, so that they cannot delay
+authenticated clients."""
 
 
 class FrameMemory:

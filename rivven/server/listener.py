@@ -33,8 +33,8 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.server")
 
 STRANGER_MEMORY_BYTES = 16 << 20
-"""For large frames of peers that have not authenticated: none of the mechanisms sends such, so 32 of the
-largest at a time are plenty."""
+"""The budget for large frames before authentication. No mechanism needs them, so 32 of the largest at a time
+are plenty."""
 
 BACKLOG = 1024
 """Connections the kernel may hold before accept: a reconnect storm of a thousand clients."""
@@ -49,8 +49,8 @@ SWEEP_INTERVAL_S = 0.25
 """How often deadlines are checked; they are seconds, so this is precise enough."""
 
 CLOSING_SECONDS_MAX = 10.0
-"""Time a connection has to be rid of its answers once nothing more is read from it: a peer that does not take
-them, or a long poll, must not keep it."""
+"""The time for sending the last answers after reading has stopped. Neither a peer that does not read nor a
+long poll may keep the connection open."""
 
 _OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 

@@ -24,15 +24,14 @@ TLS_CHUNK_BYTES = 64 * 1024
 more is not faster."""
 
 CIPHERTEXT_BYTES = 64 * 1024
-"""Read from a socket at once; the connection keeps as much memory when it has read so much. More is not
-faster."""
+"""Bytes read from a socket at once. The connection then keeps that much memory. More is not faster."""
 
 CIPHERTEXT_BYTES_AT_FIRST = 17 * 1024
-"""The same from a peer that has not sent as much data, one whole record: TLS has messages of 27 bytes without
-data (key updates) that take 25 µs each, so 64 KiB of them would hold the loop for 60 ms."""
+"""The read size, one record, until a peer has sent enough data. TLS key updates have 27 bytes, carry no data
+and take 25 µs each, so 64 KiB of them would block the loop for 60 ms."""
 
 DATALESS_BYTES_MAX = 64 * 1024
-"""Ciphertext beyond what data accounts for before the connection is closed: a record has at most 16 KiB, and
+"""The connection is closed after this much ciphertext that carries no data. A record has at most 16 KiB, and
 clients change their keys once in millions of records, if at all."""
 
 CIPHERTEXT_PER_DATA = 32
@@ -40,8 +39,8 @@ CIPHERTEXT_PER_DATA = 32
 most, take ten, and a message of TLS beside each byte of data thirty more than it."""
 
 UNTAKEN_BYTES_MAX = 2 * TLS_CHUNK_BYTES
-"""What TLS itself may have to answer (alerts, key updates) behind what a peer does not take. One chunk of
-data may be among it."""
+"""The limit on unsent output, such as alerts and key updates, for a peer that does not read. It may include
+one chunk of data."""
 
 TLS_JOIN_BYTES = 16 * 1024
 """Buffers smaller than one TLS record are joined up to this size: a record costs a system call."""
@@ -74,7 +73,7 @@ class PlainTransport:
     read_turn_bytes = 1 << 20
     """Most bytes read in one turn of the loop, so that a fast sender cannot hold up the others: 0.3 ms."""
     read_least_bytes = 0
-    """What one read counts at least."""
+    """Each read counts as at least this many bytes."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
@@ -132,7 +131,7 @@ class TlsTransport:
     read_turn_bytes = 256 * 1024
     """As above; in records of 2 KiB this is about 0.3 ms."""
     read_least_bytes = 64 * 1024
-    """Four reads in one turn, though they may bring hardly any data: records can be empty of it."""
+    """This allows four reads per turn, even if their records carry no data."""
 
     def __init__(
         self, sock: socket.socket, context: ssl.SSLContext, scratch: bytearray | None = None
@@ -148,7 +147,7 @@ class TlsTransport:
         self._dataless_bytes = 0
         """Ciphertext that no data accounts for."""
         self._earned_bytes = 0
-        """What may be read at once, by the data there was: doubles while all that comes is data."""
+        """The read size that the peer's data has earned. It doubles while only data arrives."""
 
     def handshake(self) -> None:
         """Advance the handshake. Raises WouldBlock until it is done, ssl.SSLError when it fails."""

@@ -22,8 +22,7 @@ NOTICE_SECONDS = 0.02  # the bound the p99.9 is held to; shorter stalls are coun
 CAUSES_MAX = 20  # the first twenty places are named, what comes later counts as "other"
 
 NOT_RUNNING = "waiting for a core, the interpreter or a system call"
-"""The cause of a stall during most of which the loop's thread used no CPU: where it stood says nothing
-then."""
+"""The cause of a stall in which the loop's thread mostly used no CPU, so that its stack says nothing."""
 
 STALL_BUCKETS = (0.000_5, 0.001, 0.002, 0.005, 0.01, 0.015, 0.02, 0.03, 0.05, 0.1, 0.2, 0.5, 1.0)
 

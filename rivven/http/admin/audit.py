@@ -59,7 +59,6 @@ class Events(BaseModel):
 
 
 def routes(services: AuditServices) -> list[Route]:
-    """The rows of this module."""
 
     async def head(_call: AdminRequest) -> HeadInfo:
         trail = services.trail

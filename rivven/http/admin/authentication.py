@@ -31,7 +31,7 @@ from rivven.telemetry import Metrics
 from rivven.types import ANONYMOUS
 
 BASIC, BEARER, CERTIFICATE, NONE = "BASIC", "BEARER", CERTIFICATE_MECHANISM, "none"
-"""How a caller came in, as policies and the audit log see it."""
+"""The authentication methods, as policies and the audit log name them."""
 
 CHALLENGES = (
     ("WWW-Authenticate", 'Basic realm="rivven", charset="UTF-8"'),

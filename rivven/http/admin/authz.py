@@ -255,7 +255,6 @@ class AuthzRoutes:
 
 
 def routes(explainer: Explainer) -> list[Route]:
-    """The rows of this module."""
     on = AuthzRoutes(explainer)
     others = Filter("any user about himself, describe on the cluster about others")
     return [

@@ -74,7 +74,6 @@ class CertificateInfo(BaseModel):
 
 
 def routes(broker: BrokerView) -> list[Route]:
-    """The rows of this module."""
     exposition = Exposition(broker.metrics)
 
     async def metrics(_call: AdminRequest) -> Raw:

@@ -47,7 +47,6 @@ class CertificateInfo(BaseModel):
 
 
 def routes(needs_keys: NeedsKeys) -> list[Route]:
-    """The rows of this module."""
 
     @needs_keys
     async def shred(keys: KeyService, call: AdminRequest) -> Raw:

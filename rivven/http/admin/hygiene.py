@@ -18,10 +18,10 @@ BODY_BYTES_MAX = 1 << 20
 """The largest body: a hundred times a large policy."""
 
 DROP_BYTES_MAX, DROP_SECONDS_MAX = 4 << 20, 2.0
-"""What is read of a body that is refused for its size."""
+"""How much of an oversized body is read and discarded, and for how long."""
 
 BODY_SECONDS_MAX = 20.0
-"""For a whole body to arrive."""
+"""The time in which a whole body must arrive."""
 
 HEADERS_MAX = 64
 """Browsers send some twenty."""

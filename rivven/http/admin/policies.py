@@ -24,7 +24,6 @@ class PolicyInfo(BaseModel):
 
 
 def routes(chain: AuthorizerChain) -> list[Route]:
-    """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
         engines = chain.engines.values()

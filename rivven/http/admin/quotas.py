@@ -36,7 +36,6 @@ class QuotaChange(Input):
 
 
 def routes(metadata: MetadataService) -> list[Route]:
-    """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values

@@ -23,7 +23,7 @@ from rivven.identity.denied_certificates import normal_fingerprint, normal_seria
 from rivven.types import Operation
 
 TEXT_MAX = 2_048
-"""As long as the metadata takes."""
+"""The longest text that the metadata accepts."""
 
 
 class RevocationRequest(BaseModel):
@@ -76,7 +76,6 @@ class RevocationInfo(BaseModel):
 
 
 def routes(metadata: MetadataService) -> list[Route]:
-    """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[RevocationInfo]:
         entries = metadata.image.of(Revocations).entries()

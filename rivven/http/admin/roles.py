@@ -168,7 +168,6 @@ class RoleRoutes:
 
 
 def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
-    """The rows of this module."""
     on = RoleRoutes(roles, metadata)
     return [
         Route("GET", "/v1/roles", DESCRIBE, on.listing, "Every role", Listing[RoleInfo], query=PageQuery),

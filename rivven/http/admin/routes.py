@@ -66,7 +66,7 @@ class AdminRequest:
     body: Any = None
     """The row's `request` model, validated; None when it has none."""
     made: str = ""
-    """What a handler made whose name nobody knew before, for the audit log (``delegation-token:id``)."""
+    """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """For rows of kind `Filter`: raises the 403 problem unless the caller may."""

@@ -19,7 +19,6 @@ class RotatedSecretInfo(BaseModel):
 
 
 def routes(service: SecretService) -> list[Route]:
-    """The rows of this module."""
 
     async def rotate(call: AdminRequest) -> RotatedSecretInfo:
         made: RotatedSecret = await service.rotate(call.path["name"])

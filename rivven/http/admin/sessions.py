@@ -29,7 +29,6 @@ class SessionInfo(BaseModel):
 
 
 def routes(sessions: Sessions) -> list[Route]:
-    """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[SessionInfo]:
         return page(sessions.all(), lambda session: session.id, _shown, call.query)

@@ -32,7 +32,7 @@ from rivven.rights.rbac import parse_scope
 from rivven.types import Operation, Principal, ResourceType
 
 TTL_DEFAULT_MS = 90 * 86_400_000
-"""Long enough to be no burden, short enough that a forgotten token ends."""
+"""Long enough to be no burden, and short enough that a forgotten token expires."""
 
 PRINCIPAL_CHARACTERS_MAX = 256
 
@@ -135,7 +135,6 @@ class TokenQuery(PageQuery):
 
 
 def routes(tokens: TokenService) -> list[Route]:
-    """The rows of this module."""
 
     async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()

@@ -200,7 +200,6 @@ class UserRoutes:
 def routes(
     metadata: MetadataService, services: AuthenticationServices, entropy: Entropy, iterations: int
 ) -> list[Route]:
-    """The rows of this module."""
     users = UserRoutes(metadata, services, entropy, iterations)
     look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     return [
