@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rivven_client.bulk import BulkWriter, Record
+from rivven_client.bulk import BulkWriter
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import target_offsets
@@ -109,13 +109,13 @@ def latency(
     return Latency(pace.acknowledged(), pace.received())
 
 
-def _records(size: int) -> list[Record]:
+def _records(size: int) -> list[bytes]:
     """Random letters and digits, so that compression has what it has with text and no more."""
     letters = (string.ascii_letters + string.digits).encode()
-    return [(bytes(random.choices(letters, k=size)),) for _ in range(DIFFERENT_VALUES)]  # noqa: S311
+    return [bytes(random.choices(letters, k=size)) for _ in range(DIFFERENT_VALUES)]  # noqa: S311
 
 
-def _write_until(writer: BulkWriter, records: list[Record], end: float) -> None:
+def _write_until(writer: BulkWriter, records: list[bytes], end: float) -> None:
     while time.perf_counter() < end:
         writer.write(records)
 
@@ -165,7 +165,7 @@ class _Pace:
 
     connection: Connection
     topic: str
-    records: list[Record]
+    records: list[bytes]
     seconds: float
     rate: float
     progress: Progress
@@ -215,7 +215,7 @@ class _Pace:
         return tuple(times[self._warm_up :])
 
     def _value(self, number: int) -> bytes:
-        value: bytes = self.records[number % len(self.records)][0]
+        value = self.records[number % len(self.records)]
         return value
 
     @property
