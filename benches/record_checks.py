@@ -19,7 +19,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.records.batch import HEADER_BYTES, Record, build_batch, parse_header
 from rivven.records.compression import CODECS, NONE, inflate_into
 from rivven.records.record_checks import compiled
-from rivven.records.validation import INLINE_INFLATED_MAX, look_now, rules_for
+from rivven.records.validation import INLINE_INFLATED_MAX, check_inline, rules_for
 
 RECORD_BYTES = 1024
 REQUESTS = 500
@@ -81,7 +81,7 @@ def _check_seconds(batch: bytes) -> float:
 
     def checks() -> None:
         rules = rules_for(config, None, now_ms)
-        if look_now(view, header, rules, room) is None:
+        if check_inline(view, header, rules, room) is None:
             raise RuntimeError("it is not opened on the loop")
 
     codec, payload = header.codec, view[HEADER_BYTES:]

@@ -215,8 +215,7 @@ class _Pace:
         return tuple(times[self._warm_up :])
 
     def _value(self, number: int) -> bytes:
-        value = self.records[number % len(self.records)]
-        return value
+        return self.records[number % len(self.records)]
 
     @property
     def _warm_up(self) -> int:

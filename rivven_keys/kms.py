@@ -170,7 +170,7 @@ class KmsProvider:
         new_arn = self._left_over(alias) or self._make(alias, old, old_arn)
         self._unused[alias] = new_arn
         try:
-            self._settling.patiently(
+            self._settling.with_retries(
                 lambda: self._ask(
                     "UpdateAlias", old_arn, named=False, AliasName=alias, TargetKeyId=_bare(new_arn)
                 )
@@ -343,7 +343,7 @@ class KmsProvider:
         if not self._settling.recent(key_id):
             return ask()
         try:
-            return self._settling.patiently(ask)
+            return self._settling.with_retries(ask)
         except KeyGone as error:
             raise _not_yet(error) from None
 

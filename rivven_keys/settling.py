@@ -68,7 +68,7 @@ class Settling:
             return False
         return name in self._shown or self._clock.monotonic() - self._began >= SETTLE_SECONDS
 
-    def patiently(self, call: Callable[[], T], done: Callable[[T], bool] = lambda _result: True) -> T:
+    def with_retries(self, call: Callable[[], T], done: Callable[[T], bool] = lambda _result: True) -> T:
         """Repeat a call while it raises KeyGone or is not `done`, for at most `patience_s`."""
         waited, pause = 0.0, PAUSE_SECONDS_MIN
         while True:

@@ -231,7 +231,9 @@ class VaultProvider:
         if latest <= before:
             self._session.post(f"{self._mount}/keys/{name}/rotate", {}, repeatable=False)
             self._settling.changed(name)
-            latest = self._settling.patiently(lambda: self._read(name).latest, lambda found: found > before)
+            latest = self._settling.with_retries(
+                lambda: self._read(name).latest, lambda found: found > before
+            )
         if latest <= before:
             raise KeyRefused(f"{name} was not rotated, it stays at version {before}")
         del self._rotated[name]
@@ -256,7 +258,7 @@ class VaultProvider:
             )
         self._trim(name, key, version + 1)
         if (
-            self._settling.patiently(lambda: self._read(name).oldest, lambda oldest: oldest > version)
+            self._settling.with_retries(lambda: self._read(name).oldest, lambda oldest: oldest > version)
             <= version
         ):
             raise KeyRefused(f"{key_id} is still there after it was trimmed")

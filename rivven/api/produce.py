@@ -28,7 +28,7 @@ from rivven.records.record_checks import RecordRules, compiled
 from rivven.records.validation import (
     INLINE_INFLATED_MAX,
     NeedsPython,
-    look_now,
+    check_inline,
     open_and_validate,
     rules_for,
     target_codec,
@@ -143,7 +143,7 @@ class ProduceHandler:
         header = validate_produce(records, api_version=context.api_version, config=config)
         rules = rules_for(config, self._limits, context.now_ms)
         codec = target_codec(header, config)
-        largest = look_now(records, header, rules, self._room) if codec is None else None
+        largest = check_inline(records, header, rules, self._room) if codec is None else None
         pending.outstanding += 1
         pending.entries[id(entry)] = entry
         if largest is None:

@@ -24,7 +24,7 @@ MOUNTS_BYTES_MAX = 4 << 20
 LINKS_MAX = 40
 """Links followed for one name, as many as Linux follows."""
 
-TELLING = frozenset(
+NOTIFYING = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "overlay", "ramfs", "tmpfs", "xfs", "zfs"}
 )
 """File systems that answer at once and that only the local kernel changes, so that it reports every change.
@@ -111,7 +111,7 @@ class _Finder:
         if not os.access(path, os.R_OK, effective_ids=True):
             raise OSError("the directory cannot be read")
         self.directories[path] = Directory(path, status.st_dev, status.st_ino)
-        self.telling &= self._mounts[self._mount(path)] in TELLING
+        self.telling &= self._mounts[self._mount(path)] in NOTIFYING
 
     def _mount(self, path: str) -> str:
         while path not in self._mounts:

@@ -102,7 +102,7 @@ class WatchedFiles:
         with self._events.listener() as listener:
             while True:
                 rested_s = await self._rest(listener)
-                await self.look_once(rested_s)
+                await self.poll_once(rested_s)
                 listener.listen(await self._off_the_loop(self._directories))
 
     async def _rest(self, listener: Listener) -> float:
@@ -122,7 +122,7 @@ class WatchedFiles:
         places = places_of(self._signatures)
         return places.directories if places.telling else frozenset()
 
-    async def look_once(self, rested_s: float | None = None) -> bool:
+    async def poll_once(self, rested_s: float | None = None) -> bool:
         """Check once, given the time since the last check (usually `interval_s`). Return whether `changed`
         was called."""
         self._unread_s += self._interval_s if rested_s is None else rested_s

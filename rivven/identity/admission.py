@@ -44,7 +44,7 @@ def peer_of(host: str) -> str:
     return str(ipaddress.IPv6Network((address, _IPV6_SITE_BITS), strict=False))
 
 
-class Stranger(Protocol):
+class PendingConnection(Protocol):
     """A connection that was not authenticated when it was accepted. It may have logged in since."""
 
     opened_at: float
@@ -83,8 +83,8 @@ class Admission:
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._held: dict[str, int] = {}
         # These are in order of arrival. Connections that have logged in are removed lazily.
-        self._strangers: dict[Stranger, None] = {}
-        self._strangers_of: dict[str, dict[Stranger, None]] = {}
+        self._strangers: dict[PendingConnection, None] = {}
+        self._strangers_of: dict[str, dict[PendingConnection, None]] = {}
 
     @property
     def connections(self) -> int:
@@ -115,12 +115,12 @@ class Admission:
             self._per_peer[peer] = held - 1
         self._open -= 1
 
-    def entered(self, stranger: Stranger, host: str) -> None:
+    def entered(self, stranger: PendingConnection, host: str) -> None:
         """Register an admitted connection. The caller must call `left` later."""
         self._strangers[stranger] = None
         self._strangers_of.setdefault(peer_of(host), {})[stranger] = None
 
-    def left(self, stranger: Stranger, host: str) -> None:
+    def left(self, stranger: PendingConnection, host: str) -> None:
         """Unregister a connection that was passed to `entered`."""
         self._strangers.pop(stranger, None)
         peer = peer_of(host)

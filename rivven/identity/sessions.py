@@ -69,7 +69,7 @@ class Refusal(Struct, frozen=True):
     subject: Subject | None = None
 
 
-def _nobody_hears(_what: LiveSession | Refusal) -> None:
+def _ignore(_what: LiveSession | Refusal) -> None:
     """The default observer, which does nothing."""
 
 
@@ -78,11 +78,11 @@ class Sessions:
 
     def __init__(self) -> None:
         self.validators: list[Validator] = []
-        self.began: Callable[[LiveSession], None] = _nobody_hears
+        self.began: Callable[[LiveSession], None] = _ignore
         """Called when a session got an identity, or a new one."""
-        self.ended: Callable[[LiveSession], None] = _nobody_hears
+        self.ended: Callable[[LiveSession], None] = _ignore
         """Called when a session with an identity is over."""
-        self.refused: Callable[[Refusal], None] = _nobody_hears
+        self.refused: Callable[[Refusal], None] = _ignore
         """Called when a login failed."""
         self.recheck_soon: Callable[[str], object] = lambda _why: self.recheck()
         """Asks about every session, well within a second; `why` is for the log. Where there is an event loop

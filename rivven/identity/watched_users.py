@@ -84,9 +84,9 @@ class UsersFile:
         """Watch the file until cancelled."""
         await self._files.run()
 
-    async def look_once(self) -> bool:
+    async def poll_once(self) -> bool:
         """Poll the file once and return whether it changed."""
-        return await self._files.look_once()
+        return await self._files.poll_once()
 
     async def _reload(self) -> None:
         try:

@@ -30,11 +30,11 @@ from rivven.keys.operations import (
     CertificateEntry,
     KeyOperationRefused,
     KeysBusy,
+    NotFound,
     Rewrapped,
     RewriteProgress,
     Rotated,
     Signing,
-    UnknownKeyThing,
 )
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.topic_erasure import TopicErasure
@@ -164,7 +164,7 @@ class KeyOperations:
             raise StorageFailed(
                 f"{report.moved} keys were rewrapped, {len(report.failed)} were not: {report.failed[0]}"
             )
-        found = await self._uses.glance()
+        found = await self._uses.quick_inventory()
         retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
         return Rewrapped(report.moved, report.unchanged, retirable)
 
@@ -228,7 +228,7 @@ class KeyOperations:
         """One certificate. Raises RivvenError."""
         content = await asyncio.to_thread(self._files.read_certificate, certificate_id)
         if content is None:
-            raise UnknownKeyThing("there is no such certificate")
+            raise NotFound("there is no such certificate")
         return content
 
     # -- signing keys ----------------------------------------------------------------------------------------
@@ -248,7 +248,7 @@ class KeyOperations:
 
     def _audit(self, name: str) -> Signing:
         if name != "audit" or self._audit_signing is None:
-            raise UnknownKeyThing("there is no such signing key")
+            raise NotFound("there is no such signing key")
         return self._audit_signing
 
     # -- rules -----------------------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ class KeyOperations:
     def _topic(self, name: str) -> Topic:
         topic = self._metadata.image.topics.get(name)
         if topic is None:
-            raise UnknownKeyThing("there is no such topic")
+            raise NotFound("there is no such topic")
         return topic
 
     @contextmanager

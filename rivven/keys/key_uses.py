@@ -51,7 +51,7 @@ class KeyUses:
         topics = list(self._metadata.image.topics.values())
         return await self._taken([(topic, *await self._topics.sealed(topic)) for topic in topics])
 
-    async def glance(self) -> KeyInventory:
+    async def quick_inventory(self) -> KeyInventory:
         """Like `inventory`, but skips the segments and counts a topic's bytes under its newest key.
 
         The metrics use this. It is accurate enough for KEKs, because one KEK wraps all keys of a topic.
@@ -111,7 +111,7 @@ class KeyUses:
     async def count(self) -> None:
         """Bring the metrics up to date; what cannot be counted now is counted later."""
         try:
-            await self.glance()
+            await self.quick_inventory()
         except (RivvenError, OSError) as error:
             _log.debug("keys cannot be counted: %s", error)
 

@@ -22,7 +22,7 @@ class KeyOperationRefused(RivvenError):
     code = ErrorCode.POLICY_VIOLATION
 
 
-class UnknownKeyThing(RivvenError):
+class NotFound(RivvenError):
     """There is no such topic, certificate or key."""
 
     code = ErrorCode.RESOURCE_NOT_FOUND

@@ -104,7 +104,7 @@ class Shredder:
         self.running, self.problem = None, ""
         return certificate
 
-    async def insist(self) -> bytes:
+    async def retry_until_done(self) -> bytes:
         """Retry with growing delays until the erasure is finished."""
         delay = RETRY_SECONDS_MIN
         while True:

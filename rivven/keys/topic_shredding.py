@@ -32,7 +32,7 @@ from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.keks import Keks
 from rivven.keys.key_store import StoredTopic
-from rivven.keys.operations import KeyOperationRefused, KeysBusy, PlaintextHistory, UnknownKeyThing
+from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven.keys.shredding import Shredder
 from rivven.keys.topic_erasure import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
@@ -99,7 +99,7 @@ class TopicShredding:
             _log.warning("shredding of %s goes on after %s", erasure.topic, erasure.step)
             await self._topic_keys.freeze(erasure.topic_id)
             self._shredder.resume(erasure)
-            self._tasks.spawn(self._shredder.insist(), "shredding")
+            self._tasks.spawn(self._shredder.retry_until_done(), "shredding")
 
     @property
     def running(self) -> Erasure | None:
@@ -125,7 +125,7 @@ class TopicShredding:
             raise self.busy()
         found = self._metadata.image.topics.get(topic)
         if found is None:
-            raise UnknownKeyThing("there is no such topic")
+            raise NotFound("there is no such topic")
         if found.internal:
             raise KeyOperationRefused(f"{topic} is the broker's own topic")
         if not self._metadata.broker_values["delete.topic.enable"]:
@@ -153,7 +153,7 @@ class TopicShredding:
             return await self._shredder.finish()
         except (RivvenError, OSError) as error:
             self._shredder.stopped(error)
-            self._tasks.spawn(self._shredder.insist(), "shredding")
+            self._tasks.spawn(self._shredder.retry_until_done(), "shredding")
             return str(error)
 
     def _stopped(self, erasure: Erasure, reason: str) -> None:

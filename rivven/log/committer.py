@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from rivven.log.descriptors import patiently
+from rivven.log.descriptors import with_retries
 from rivven.log.files import Files
 from rivven.log.threads import Job, Threads
 
@@ -185,13 +185,13 @@ class Committer:
         error: OSError | None = None
         try:
             for job in jobs:
-                patiently(job)
+                with_retries(job)
             count = len(files) + len(directories)
             if count < SYNCFS_FROM or not self._files.sync_all(self._root):
                 for file in files:
                     file.sync()
                 for directory in directories:
-                    patiently(partial(self._files.sync_directory, directory))
+                    with_retries(partial(self._files.sync_directory, directory))
             if note is not None:
                 note()
         except OSError as raised:

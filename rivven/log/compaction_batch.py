@@ -27,7 +27,7 @@ from rivven.records.batch import (
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress
 from rivven.records.record import write_record_tail
-from rivven.records.stored import put_right
+from rivven.records.stored import with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
 """A delete.retention.ms near the 64-bit limit must not overflow the field that holds the horizon."""
@@ -94,7 +94,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: Rules, last_of_pr
 
 def _put_right(batch: memoryview, header: BatchHeader) -> Cleaned:
     """Keep all records, and correct the header if its largest timestamp is wrong."""
-    right = put_right(batch, header)
+    right = with_true_timestamp(batch, header)
     return _UNCHANGED if right is None else Cleaned(Kept.REWRITTEN, right)
 
 

@@ -31,7 +31,7 @@ def is_shortage(error: BaseException | None) -> bool:
     return isinstance(error, OSError) and error.errno in SHORTAGE
 
 
-def patiently(step: Callable[[], T], pause: Callable[[float], object] | None = None) -> T:
+def with_retries(step: Callable[[], T], pause: Callable[[float], object] | None = None) -> T:
     """Do a step that needs a descriptor and changes nothing without one; wait until there is one.
 
     Raises what the step raises, a shortage only after TRIES_MAX.

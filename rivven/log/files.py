@@ -19,7 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import Literal, Protocol, TypeVar
 
-from rivven.log.descriptors import is_shortage, patiently
+from rivven.log.descriptors import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -496,10 +496,10 @@ class PatientFiles(SharingFiles):
     """The variant for threads, which waits for a free descriptor so that its work can finish."""
 
     def open(self, path: str, mode: OpenMode) -> File:
-        return patiently(lambda: super(PatientFiles, self).open(path, mode))
+        return with_retries(lambda: super(PatientFiles, self).open(path, mode))
 
     def list(self, directory: str) -> list[str]:
-        return patiently(lambda: super(PatientFiles, self).list(directory))
+        return with_retries(lambda: super(PatientFiles, self).list(directory))
 
     def sync_directory(self, path: str) -> None:
-        patiently(lambda: super(PatientFiles, self).sync_directory(path))
+        with_retries(lambda: super(PatientFiles, self).sync_directory(path))

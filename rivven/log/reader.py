@@ -374,7 +374,7 @@ def _first_in(
     for position, header in _headers_from(context, segment, index, start):
         if header.base_offset >= upper_bound:
             return None
-        if header.last_offset >= start and (segment.headers_lie or header.max_timestamp >= timestamp):
+        if header.last_offset >= start and (segment.wrong_timestamps or header.max_timestamp >= timestamp):
             return Candidate(_batch_at(context, segment, position, header.size_bytes), header.last_offset + 1)
     return None
 
@@ -454,7 +454,9 @@ def _check_time(context: LogContext, segment: Segment, index: SegmentIndex, entr
     offset = segment.base_offset + relative
     for _, header in _headers_from(context, segment, index, offset):
         if header.last_offset >= offset:
-            if header.last_offset == offset and (segment.headers_lie or header.max_timestamp == timestamp):
+            if header.last_offset == offset and (
+                segment.wrong_timestamps or header.max_timestamp == timestamp
+            ):
                 return
             break
     raise IndexWrong

@@ -9,7 +9,7 @@ from __future__ import annotations
 from rivven.log.files import Files, OsFiles
 from rivven.log.rewriting import SegmentWriter, Source, Target, read_batches, seal_for
 from rivven.log.rewriting_keys import SourceFields, TargetFields
-from rivven.records.stored import put_right
+from rivven.records.stored import with_true_timestamp
 
 
 def reencrypt_part(
@@ -32,7 +32,7 @@ def copy_part(
     writer = SegmentWriter(file, seal_for(target), written)
     until = position + size
     for batch, header, following in read_batches(files.open(source.path, "read"), source, position):
-        writer.add(put_right(batch, header) or batch)
+        writer.add(with_true_timestamp(batch, header) or batch)
         position = following
         if position >= until:
             break

@@ -15,7 +15,7 @@ from functools import partial
 from rivven.errors import StorageFailed
 from rivven.log.committer import SyncPlan
 from rivven.log.context import LogContext
-from rivven.log.descriptors import patiently
+from rivven.log.descriptors import with_retries
 from rivven.log.files import Files
 
 DELETED_SUFFIX = ".deleted"
@@ -91,7 +91,7 @@ def _rename_away(files: Files, parent: str, path: str) -> str | None:
     try:
         if files.exists(path):
             files.rename(path, path + DELETED_SUFFIX)
-        patiently(partial(files.sync_directory, parent))
+        with_retries(partial(files.sync_directory, parent))
     except OSError as error:
         return str(error)
     return None

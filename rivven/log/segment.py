@@ -10,7 +10,7 @@ from enum import Enum
 from functools import partial
 from typing import Final
 
-from rivven.log.descriptors import patiently
+from rivven.log.descriptors import with_retries
 from rivven.log.files import File, FileCache, FileRef
 from rivven.log.index import SegmentIndex
 from rivven.log.scanning import Hole
@@ -58,7 +58,6 @@ class Segment:
         "end_position",
         "first_append_ms",
         "first_timestamp",
-        "headers_lie",
         "holes",
         "index",
         "max_timestamp",
@@ -71,6 +70,7 @@ class Segment:
         "seals",
         "unindexed_bytes",
         "written_position",
+        "wrong_timestamps",
     )
 
     def __init__(self, directory: str, base_offset: int, size: int = 0) -> None:
@@ -88,7 +88,7 @@ class Segment:
         self.unindexed_bytes = 0
         self.rebuild_index = False
         """The index files that are there belong to another segment of the same name."""
-        self.headers_lie = False
+        self.wrong_timestamps = False
         """Its batch headers have wrong timestamps, so index and largest timestamp come from `true_times`."""
         self.retired = False
         """The segment was replaced or deleted, so positions in it are no longer valid."""
@@ -179,7 +179,7 @@ class _Reopened:
         self._segment = segment
 
     def sync(self) -> None:
-        patiently(partial(self._cache.get, self._segment.data)).sync()
+        with_retries(partial(self._cache.get, self._segment.data)).sync()
 
 
 class DirtyFiles:

@@ -63,4 +63,4 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
     index.take_times(known)
     segment.max_timestamp, segment.max_timestamp_offset = times.largest, times.largest_offset
     segment.first_timestamp = times.first
-    segment.headers_lie = True
+    segment.wrong_timestamps = True

@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from functools import partial
 
 from rivven.log.committer import NOTHING, Committer, SyncPlan
-from rivven.log.descriptors import patiently
+from rivven.log.descriptors import with_retries
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.reserve import Ahead
 from rivven.log.sealing import FrameRefused
@@ -377,7 +377,7 @@ class LocalJournal(Journal):
         temporary = f"{path}.new"
         if self._files.exists(temporary):
             self._files.remove(temporary)
-        file = patiently(lambda: self._files.open(temporary, "new"))
+        file = with_retries(lambda: self._files.open(temporary, "new"))
         try:
             _write_all(file, b"".join(parts), 0)
             file.sync()
@@ -385,7 +385,7 @@ class LocalJournal(Journal):
             self._files.remove(temporary)
             raise
         self._files.rename(temporary, path)
-        patiently(lambda: self._files.sync_directory(self._directory))
+        with_retries(lambda: self._files.sync_directory(self._directory))
         return file
 
     @property

@@ -36,7 +36,7 @@ def true_max_timestamp(batch: memoryview, header: BatchHeader) -> int:
     return header.max_timestamp if header.log_append_time else found
 
 
-def put_right(batch: memoryview, header: BatchHeader) -> bytearray | None:
+def with_true_timestamp(batch: memoryview, header: BatchHeader) -> bytearray | None:
     """The batch with its true largest timestamp; None when it has that already, or cannot be read."""
     try:
         largest = true_max_timestamp(batch, header)

@@ -1,6 +1,6 @@
 """What the broker checks of a produced batch before it is appended. Pure; changes no bytes in place.
 
-`validate_produce` checks the 61-byte header and the CRC. `look_now` checks the records if that is quick
+`validate_produce` checks the 61-byte header and the CRC. `check_inline` checks the records if that is quick
 enough for the loop. `open_and_validate` checks all other batches on a thread or in a worker process, and
 rewrites them if the topic requires it. Codes follow Kafka's broker: framing and CRC 2, shape and records 87,
 size 10, codec 76, timestamps 32.
@@ -158,7 +158,7 @@ def target_codec(header: BatchHeader, config: TopicConfig) -> int | None:
     return None if codec == header.codec else codec
 
 
-def look_now(batch: memoryview, header: BatchHeader, rules: RecordRules, room: memoryview) -> int | None:
+def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, room: memoryview) -> int | None:
     """Return the largest timestamp of a batch that `validate_produce` accepted, if it has few enough records
     to check on the loop (more with compiled checks). None means that it needs `open_and_validate`.
 

@@ -142,7 +142,7 @@ class SteeredBroker(Broker):
         [certificate] = certificates_in(shown.decode())
         async with _in_time("the certificate is not taken"):
             while self._tls.server_chains()[f"listeners.{CLIENTS}.tls"] != (certificate,):
-                await self._tls.look_once()
+                await self._tls.poll_once()
                 await asyncio.sleep(LOOK_SECONDS)
 
     # -- what happens once -----------------------------------------------------------------------------------

@@ -72,7 +72,7 @@ class ExpiryWatch:
         """Warn about chains that clients may refuse. A start accepts them because it has no others."""
         await asyncio.to_thread(_check_chains, self._sections, self._clock.now_ms())
 
-    async def look_around(self) -> None:
+    async def check_expiry(self) -> None:
         """Check every expiry date once."""
         self._changed.clear()
         self._look_at(self._chains())
@@ -87,7 +87,7 @@ class ExpiryWatch:
         """Check periodically until cancelled."""
         await self.check_chains()
         while True:
-            await self.look_around()
+            await self.check_expiry()
             try:
                 async with asyncio.timeout(self._seconds_to_next()):
                     await self._changed.wait()

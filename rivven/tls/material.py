@@ -83,10 +83,10 @@ class TlsMaterial:
         tasks.spawn(self.expiry.run(), "ends of certificates")
         tasks.spawn(self._try_again(), "certificates that are refused")
 
-    async def look_once(self) -> None:
+    async def poll_once(self) -> None:
         """Poll all files once."""
         for watched in self._watched.values():
-            await watched.look_once()
+            await watched.poll_once()
 
     def judge_refused_again(self) -> None:
         """Make the next reload check the refused files again."""

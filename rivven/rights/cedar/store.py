@@ -71,9 +71,9 @@ class PolicyStore:
         """Follow the directory until cancelled."""
         await self._files.run()
 
-    async def look_once(self) -> bool:
+    async def poll_once(self) -> bool:
         """Poll the directory once and return whether it changed."""
-        return await self._files.look_once()
+        return await self._files.poll_once()
 
     def _paths(self) -> list[Path]:
         schema = [self._schema] if self._schema is not None else []

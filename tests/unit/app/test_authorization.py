@@ -139,7 +139,7 @@ async def test_changed_policies_count_as_soon_as_they_are_in_force(
     assert broker.allows()
     write(tmp_path, WRITERS)
     os.utime(tmp_path / "a.cedar", (1, 1))
-    assert await stores[0].look_once()
+    assert await stores[0].poll_once()
     assert not broker.allows()
 
 

@@ -24,7 +24,7 @@ class Watch:
         self.calls += 1
 
     async def look(self) -> int:
-        await self.watcher.look_once()
+        await self.watcher.poll_once()
         return self.calls
 
 
@@ -96,7 +96,7 @@ async def test_a_callback_that_fails_is_logged_and_the_next_change_is_seen(
     watcher.mark()
     for text in ("b", "c"):
         path.write_text(text)
-        assert await watcher.look_once()
+        assert await watcher.poll_once()
     assert calls == ["b", "c"]
     assert "roles changed" in caplog.text
 
@@ -109,7 +109,7 @@ async def test_a_file_that_is_being_written_counts_once_it_is_complete(tmp_path:
     watcher = WatchedFiles("test", lambda: [path], lambda: seen.append(path.read_text()))
     watcher.mark()
     path.write_text("")
-    look = asyncio.create_task(watcher.look_once())
+    look = asyncio.create_task(watcher.poll_once())
     for piece in ("one\n", "two\n"):
         await asyncio.sleep(SETTLE_S / 5)
         with path.open("a") as file:
@@ -141,7 +141,7 @@ async def test_content_is_compared_now_and_then_though_the_file_looks_the_same(t
     watcher.mark()
     path.write_text("new")
     watcher._signatures = watcher._look()  # the size and times are those it knows
-    assert [await watcher.look_once() for _ in range(5)] == [False, False, False, True, False]
+    assert [await watcher.poll_once() for _ in range(5)] == [False, False, False, True, False]
     assert calls == [1]
 
 
@@ -151,9 +151,9 @@ async def test_what_could_not_be_used_is_offered_again(tmp_path: Path) -> None:
     calls = []
     watcher = WatchedFiles("test", lambda: [path], lambda: calls.append(1), interval_s=0.25, reread_s=0.5)
     watcher.mark()
-    assert [await watcher.look_once() for _ in range(4)] == [False] * 4
+    assert [await watcher.poll_once() for _ in range(4)] == [False] * 4
     watcher.forget()
-    assert [await watcher.look_once() for _ in range(4)] == [False, True, False, False]
+    assert [await watcher.poll_once() for _ in range(4)] == [False, True, False, False]
 
 
 async def test_a_file_system_that_hangs_holds_up_nobody_else(

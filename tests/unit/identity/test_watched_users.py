@@ -89,9 +89,9 @@ class TestFollowing:
         assert users.names() == ["ann"]
         told: list[list[str]] = []
         file.changed = lambda: told.append(users.names())
-        assert not await file.look_once()
+        assert not await file.poll_once()
         write(path, "users: {ann: {}, bob: {groups: [dev]}}\n")
-        assert await file.look_once()
+        assert await file.poll_once()
         assert told == [["ann", "bob"]]
         assert refused(metrics) == 0
 
@@ -107,16 +107,16 @@ class TestFollowing:
         for wrong in ("users: {ann: {}, bob: 7}\n", "users: [\n", "", "us", "\n"):
             write(path, wrong)
             with caplog.at_level(logging.ERROR, "rivven.auth"):
-                assert await file.look_once()
+                assert await file.poll_once()
             assert (users.names(), users.version, refused(metrics)) == (["ann"], version, 1)
         write(path, None)
-        assert await file.look_once()
+        assert await file.poll_once()
         assert users.names() == ["ann"]
         assert told == []
         assert "users.bob: must be a mapping" in caplog.text
         assert "No such file" in caplog.text
         write(path, "users: {eve: {}}\n")
-        assert await file.look_once()
+        assert await file.poll_once()
         assert (users.names(), refused(metrics), told) == (["eve"], 0, [1])
 
     async def test_the_symlink_swap_of_a_mounted_secret_is_seen(self, mounted: Path) -> None:
@@ -124,7 +124,7 @@ class TestFollowing:
         file.load()
         assert users.names() == ["one"]
         os.replace(mounted / "next", mounted / "data")
-        assert await file.look_once()
+        assert await file.poll_once()
         assert users.names() == ["two"]
 
     def test_at_the_start_a_wrong_file_or_a_name_in_both_places_is_an_end(self, path: Path) -> None:

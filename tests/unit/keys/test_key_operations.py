@@ -9,8 +9,8 @@ import pytest
 from rivven.errors import StorageFailed
 from rivven.keys.operations import (
     KeyOperationRefused,
+    NotFound,
     PublicKey,
-    UnknownKeyThing,
 )
 from rivven_keys.provider import KeyProviderError
 from tests.unit.keys.key_site import LOGS, ORDERS, Site
@@ -73,7 +73,7 @@ class TestTheRest:
             site.encrypted = False
             with pytest.raises(KeyOperationRefused, match="not encrypted"):
                 await operations.start_over("logs")
-            with pytest.raises(UnknownKeyThing):
+            with pytest.raises(NotFound):
                 await operations.start_over("nothing")
 
     async def test_a_reencryption_that_runs_gets_no_second_key(self, site: Site) -> None:
@@ -98,7 +98,7 @@ class TestTheRest:
             shown: Sequence[PublicKey] = await operations.public_keys("erasure")
             assert [one.key_id for one in shown] == [second.key_id, first.key_id]
             for name in ("audit", "token-hash"):  # there is no audit trail in this test
-                with pytest.raises(UnknownKeyThing):
+                with pytest.raises(NotFound):
                     await operations.public_keys(name)
-                with pytest.raises(UnknownKeyThing):
+                with pytest.raises(NotFound):
                     await operations.rotate_signing(name)

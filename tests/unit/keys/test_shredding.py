@@ -392,7 +392,7 @@ async def test_it_insists_until_the_provider_answers(
     shredder = world.process()
     await shredder.begin(an_erasure("k1", "k2"))
     world.failures = 3
-    await shredder.insist()
+    await shredder.retry_until_done()
     world.check()
     assert [record.getMessage() for record in caplog.records] == [
         "shredding orders waits after forgotten: the provider is down"

@@ -12,7 +12,7 @@ from rivven.errors import StorageFailed
 from rivven.keys import shredding, topic_shredding
 from rivven.keys.erasure_certificate import verify
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.operations import KeyOperationRefused, KeysBusy, PlaintextHistory, UnknownKeyThing
+from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_site import LOGS, ORDERS, Site, states
 
@@ -48,7 +48,7 @@ class TestShredding:
     @pytest.mark.parametrize("name", ["nothing", ""])
     async def test_unknown_topics(self, site: Site, name: str) -> None:
         async with site.process() as operations:
-            with pytest.raises(UnknownKeyThing):
+            with pytest.raises(NotFound):
                 await operations.shred(name, "user:a", accept_plaintext=False)
 
     async def test_what_is_refused_changes_nothing(self, site: Site) -> None:

@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from rivven.log.descriptors import PAUSE_SECONDS, TRIES_MAX, is_shortage, patiently
+from rivven.log.descriptors import PAUSE_SECONDS, TRIES_MAX, is_shortage, with_retries
 
 
 class _Step:
@@ -25,7 +25,7 @@ class _Step:
 def test_a_step_is_done_again_until_there_is_a_descriptor(code: int) -> None:
     pauses: list[float] = []
     step = _Step(code, code, code)
-    assert patiently(step, pauses.append) == "done"
+    assert with_retries(step, pauses.append) == "done"
     assert pauses == [PAUSE_SECONDS] * 3
     assert step.calls == 4
 
@@ -35,7 +35,7 @@ def test_every_other_failure_is_raised_at_once(code: int) -> None:
     pauses: list[float] = []
     step = _Step(errno.EMFILE, code)
     with pytest.raises(OSError) as raised:
-        patiently(step, pauses.append)
+        with_retries(step, pauses.append)
     assert raised.value.errno == code
     assert (step.calls, len(pauses)) == (2, 1)
 
@@ -43,7 +43,7 @@ def test_every_other_failure_is_raised_at_once(code: int) -> None:
 def test_waiting_is_bounded() -> None:
     step = _Step(*[errno.EMFILE] * (TRIES_MAX + 1))
     with pytest.raises(OSError) as raised:
-        patiently(step, lambda _seconds: None)
+        with_retries(step, lambda _seconds: None)
     assert is_shortage(raised.value)
     assert step.calls == TRIES_MAX + 1
 

@@ -31,7 +31,7 @@ def test_what_it_says_counts() -> None:
     assert (segment.max_timestamp, segment.max_timestamp_offset, segment.first_timestamp) == (60, 105, 50)
     assert segment.index is not None
     assert segment.index.time_entries == [(50, 2)]
-    assert segment.headers_lie
+    assert segment.wrong_timestamps
 
 
 @pytest.mark.parametrize(
@@ -41,4 +41,4 @@ def test_what_it_says_counts() -> None:
 def test_otherwise_the_headers_are_what_there_is(content: bytes | None, size: int) -> None:
     segment = told(content, size)
     assert segment.max_timestamp == -1
-    assert not segment.headers_lie
+    assert not segment.wrong_timestamps

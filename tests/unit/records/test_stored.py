@@ -12,7 +12,7 @@ from rivven.records.batch import (
     seal_batch,
 )
 from rivven.records.compression import CODECS
-from rivven.records.stored import put_right, true_max_timestamp
+from rivven.records.stored import true_max_timestamp, with_true_timestamp
 from rivven.records.unreadable import RecordsUnreadable
 
 
@@ -22,10 +22,10 @@ def test_the_largest_time_is_that_of_the_records(codec: int, offsets: tuple[int,
     times = (500, 700, 600)
     records = [Record(at, time, b"k", b"v") for at, time in zip(offsets, times, strict=True)]
     batch = memoryview(build_batch(records, codec=codec))
-    assert put_right(batch, parse_header(batch)) is None
+    assert with_true_timestamp(batch, parse_header(batch)) is None
     patch_max_timestamp(batch, -1)
     assert true_max_timestamp(batch, parse_header(batch)) == 700
-    right = put_right(batch, parse_header(batch))
+    right = with_true_timestamp(batch, parse_header(batch))
     assert right is not None
     assert parse_header(right).max_timestamp == 700
     assert crc_matches(right, 0, parse_header(right))
@@ -34,7 +34,7 @@ def test_the_largest_time_is_that_of_the_records(codec: int, offsets: tuple[int,
 def test_what_the_broker_stamped_is_true() -> None:
     batch = memoryview(build_batch([Record(0, 5, b"k", b"v")]))
     patch_log_append_time(batch, 9)
-    assert put_right(batch, parse_header(batch)) is None
+    assert with_true_timestamp(batch, parse_header(batch)) is None
     empty = memoryview(seal_batch(parse_header(batch)._replace(record_count=0, max_timestamp=3), b""))
     assert true_max_timestamp(empty, parse_header(empty)) == 3
 
@@ -42,6 +42,6 @@ def test_what_the_broker_stamped_is_true() -> None:
 def test_what_nobody_can_read_stays_as_it_is() -> None:
     header = parse_header(build_batch([Record(0, 5, b"k", b"v")]))
     batch = memoryview(seal_batch(header._replace(attributes=1), b"not gzip"))
-    assert put_right(batch, parse_header(batch)) is None
+    assert with_true_timestamp(batch, parse_header(batch)) is None
     with pytest.raises(RecordsUnreadable):
         true_max_timestamp(batch, parse_header(batch))

@@ -19,7 +19,7 @@ from rivven.records.validation import (
     FAST_RECORDS_MAX,
     INLINE_INFLATED_MAX,
     NeedsPython,
-    look_now,
+    check_inline,
     open_and_validate,
     rules_for,
     target_codec,
@@ -174,7 +174,7 @@ def test_a_sequence_without_producer_id_means_nothing() -> None:
 def look(data: bytearray, config: TopicConfig = TopicConfig()) -> int | None:  # noqa: B008
     """What the loop finds out of a batch that is fine as far as its header goes."""
     accept(data, config)
-    return look_now(memoryview(data), parse_header(data), rules_for(config, None, NOW), ROOM)
+    return check_inline(memoryview(data), parse_header(data), rules_for(config, None, NOW), ROOM)
 
 
 @pytest.mark.usefixtures("checks")
@@ -274,7 +274,7 @@ def test_the_loop_looks_at_what_is_small_or_fast(checks: str) -> None:
     assert look(noise) is None, "large compressed ones are inflated elsewhere"
     assert look(build_batch([Record(0, NOW, b"k", bytes(INLINE_INFLATED_MAX))], codec=ZSTD)) is None
     with_limits = rules_for(TopicConfig(), RecordLimits(headers_max=1), NOW)
-    assert look_now(memoryview(many), parse_header(many), with_limits, ROOM) is None
+    assert check_inline(memoryview(many), parse_header(many), with_limits, ROOM) is None
 
 
 def test_no_thread_loops_over_records(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,11 +27,11 @@ async def test_what_cannot_be_used_leaves_the_roles_from_before(
     file.open()
     assert directory.roles_of("alice", ()) == ("readonly",)
     path.write_text(broken)
-    assert await file.watched.look_once()
+    assert await file.watched.poll_once()
     assert directory.roles_of("alice", ()) == ("readonly",)
     assert reason in caplog.text
     path.write_text("roles: {}\n")
-    assert await file.watched.look_once()
+    assert await file.watched.poll_once()
     assert directory.roles_of("alice", ()) == ()
 
 

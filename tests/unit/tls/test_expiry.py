@@ -43,7 +43,7 @@ async def test_a_new_certificate_that_ends_soon_is_warned_of_again(
     assert "ends in 5.0 days" in caplog.text
     caplog.clear()
     world.write(world.root.issue(seconds=3 * DAY_S))
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert "server.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.messages
 
 
@@ -89,7 +89,7 @@ async def test_authorities_of_servers_we_connect_to_are_metrics_too(
     found = outgoing_authorities(Config.model_validate(settings))
     assert found == {"audit.output[1].ca_path": syslog, "auth.oidc.issuers[0].ca_path": issuer}
     world.tls.expiry._config = Config.model_validate(settings)
-    await world.tls.expiry.look_around()
+    await world.tls.expiry.check_expiry()
     assert world.metric("rivven_tls_expiry_days")[("audit.output[1].ca_path",)] == pytest.approx(4, abs=0.01)
     assert "auth.oidc.issuers[0].ca_path: " in caplog.text
 
@@ -104,11 +104,11 @@ async def test_issuers_of_a_file_come_and_go(tmp_path: Path) -> None:
     }
     world.tls.expiry._config = Config.model_validate(settings)
     key = ("auth.oidc.issuers_file[0].ca_path",)
-    await world.tls.expiry.look_around()
+    await world.tls.expiry.check_expiry()
     assert key not in world.metric("rivven_tls_expiry_days"), "a file that is not there names nobody"
     for content, known in (({"issuers": [issuer]}, True), ({"issuers": []}, False)):
         issuers.write_text(json.dumps(content))
-        await world.tls.expiry.look_around()
+        await world.tls.expiry.check_expiry()
         days = world.metric("rivven_tls_expiry_days")
         assert (key in days) is known
         assert not known or days[key] == pytest.approx(4, abs=0.01)

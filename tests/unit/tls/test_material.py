@@ -120,7 +120,7 @@ async def test_a_change_counts_for_every_section_that_names_the_file(world: Worl
     before = world.section("one").context(), world.section("mtls").context()
     leaf = world.root.issue()
     world.write(leaf)
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert world.section("one").context() is not before[0]
     assert world.section("mtls").context() is not before[1]
     assert world.tls.server_chains() == {
@@ -147,7 +147,7 @@ async def test_a_broken_pair_is_told_once_and_until_it_is_mended(
     before = section.context()
     (world.directory / "leaf.crt").write_bytes(b"half")
     for _ in range(3):
-        await world.tls.look_once()
+        await world.tls.poll_once()
         (world.directory / "leaf.crt").touch()
     assert section.context() is before
     lines = [one.message for one in caplog.records if one.levelno == logging.ERROR]
@@ -162,7 +162,7 @@ async def test_a_broken_pair_is_told_once_and_until_it_is_mended(
     assert "holds no PEM certificate" in event.reason
     caplog.set_level(logging.INFO)
     world.write(world.root.issue())
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert world.metric("rivven_tls_refused") == {("server.tls",): 0}
     assert "the files of server.tls are sound again" in caplog.messages
     assert section.context() is not before
@@ -183,7 +183,7 @@ async def test_a_pair_that_is_half_there_for_a_moment_is_no_alarm(
         return looks[-1]
 
     monkeypatch.setattr(section, "read_again", read_again)
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert "is not the key of the certificate" in looks[0].problems[0]
     assert section.context() is not before
     assert world.metric("rivven_tls_reloads_total")[("server.tls", "failure")] == 0
@@ -193,10 +193,10 @@ async def test_who_is_trusted_is_asked_again_after_authorities_or_lists_have_cha
     world.section("mtls")
     alice = world.clients.issue("alice")
     (world.directory / "crl.pem").write_bytes(world.clients.crl(alice))
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert world.told == ["listeners.mtls.tls.crl_path changed"]
     (world.directory / "ca.crt").write_bytes(world.clients.pem + Authority("more").pem)
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert world.told[1:] == ["listeners.mtls.tls.ca_path changed"]
 
 
@@ -208,7 +208,7 @@ async def test_ends_are_metrics_and_follow_what_is_in_force(world: World) -> Non
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] == pytest.approx(1, abs=0.01)
     world.write(world.root.issue(seconds=2 * DAY_S))
     (world.directory / "crl.pem").write_bytes(world.clients.crl(seconds=3 * DAY_S))
-    await world.tls.look_once()
+    await world.tls.poll_once()
     days = world.metric("rivven_tls_expiry_days")
     assert days[("listeners.mtls.tls.cert_path",)] == pytest.approx(2, abs=0.01)
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] == pytest.approx(3, abs=0.01)
@@ -245,7 +245,7 @@ async def test_following_sees_content_through_kubernetes_links(world: World, tmp
     before = section.context()
     os.symlink("..2", mount / "..new")
     os.replace(mount / "..new", mount / "..data")
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert section.context() is not before
     assert not world.metric("rivven_tls_reloads_total")[("server.tls", "failure")]
 
@@ -259,14 +259,14 @@ async def test_a_certificate_that_begins_later_is_taken_when_it_does(world: Worl
     world.write(leaf)
     world_crl = world.clients.crl(begin=600.0)
     (world.directory / "crl.pem").write_bytes(world_crl)
-    await world.tls.look_once()
+    await world.tls.poll_once()
     assert section.context() is before
     assert world.metric("rivven_tls_refused") == {("server.tls",): 1, ("listeners.mtls.tls",): 1}
 
     async def minute() -> None:
         world.tls.judge_refused_again()
         for _ in range(round(tls_material.REREAD_S / INTERVAL_S)):
-            await world.tls.look_once()
+            await world.tls.poll_once()
 
     await minute()
     assert section.context() is before

@@ -20,10 +20,10 @@ from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_invent
 from rivven.keys.operations import (
     CertificateEntry,
     KeysBusy,
+    NotFound,
     Rewrapped,
     RewriteProgress,
     Rotated,
-    UnknownKeyThing,
 )
 from rivven.keys.public_keys import PublicKey
 from rivven.rights.access import Access
@@ -61,7 +61,7 @@ class Keys:
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         if topic != "orders":
-            raise UnknownKeyThing("there is no such topic")
+            raise NotFound("there is no such topic")
         return RewriteProgress(topic, TOPIC_ID, 10, 90, False)
 
     async def start_over(self, topic: str) -> str:
@@ -176,7 +176,7 @@ async def test_reencrypt_and_its_progress(world: World) -> None:
     assert (started.done_bytes, started.left_bytes, started.finished) == (10, 90, False)
     [shown] = (await world("GET", "/reencryption")).items
     assert shown.finished
-    with pytest.raises(UnknownKeyThing) as caught:
+    with pytest.raises(NotFound) as caught:
         await world("POST", "/reencrypt", topic="nothing")
     assert from_error(caught.value).status == 404
 

@@ -38,16 +38,16 @@ async def test_a_change_a_new_file_and_a_removal_come_into_force(tmp_path: Path)
     write(tmp_path, PERMIT.format("one"))
     policies = store(tmp_path, told)
     before, stamps = policies.rules, {policies.stamp}
-    assert not await policies.look_once()
+    assert not await policies.poll_once()
     write(tmp_path, PERMIT.format("two"))
-    assert await policies.look_once()
+    assert await policies.poll_once()
     assert ids(policies) == ["two"]
     assert policies.stamp not in stamps
     write(tmp_path, PERMIT.format("three"), "b.cedar")
-    await policies.look_once()
+    await policies.poll_once()
     assert ids(policies) == ["three", "two"]
     (tmp_path / "a.cedar").unlink()
-    await policies.look_once()
+    await policies.poll_once()
     assert ids(policies) == ["three"]
     assert policies.version == 4
     assert policies.rules is not before
@@ -87,13 +87,13 @@ async def test_what_is_refused_leaves_the_policies_from_before(
     write(tmp_path, PERMIT.format("one"))
     policies = store(tmp_path, told)
     write(tmp_path, broken)
-    assert await policies.look_once()
+    assert await policies.poll_once()
     assert ids(policies) == ["one"]
     assert (policies.version, told.failed, len(told.loaded)) == (1, 1, 1)
     assert "a.cedar:1" in caplog.text
     assert "those from before stay in force" in caplog.text
     write(tmp_path, PERMIT.format("two"))
-    await policies.look_once()
+    await policies.poll_once()
     assert ids(policies) == ["two"]
 
 
@@ -109,7 +109,7 @@ async def test_a_change_that_fails_in_another_way_counts_as_refused(
 
     monkeypatch.setattr("rivven.rights.cedar.store.read_rules", out_of_memory)
     write(tmp_path, PERMIT.format("two"))
-    assert await policies.look_once()
+    assert await policies.poll_once()
     assert (ids(policies), told.failed) == (["one"], 1)
 
 
@@ -120,7 +120,7 @@ async def test_a_directory_that_goes_away_drops_no_policy(tmp_path: Path) -> Non
     policies = store(directory, told)
     path.unlink()
     directory.rmdir()
-    await policies.look_once()
+    await policies.poll_once()
     assert ids(policies) == ["one"]
     assert told.failed == 1
 
@@ -145,6 +145,6 @@ async def test_the_schema_is_followed_too(tmp_path: Path) -> None:
     write(tmp_path / "policies", PERMIT.format("one"))
     policies = store(tmp_path / "policies", told, schema)
     schema.write_text(declared.format("Role"))
-    assert await policies.look_once()
+    assert await policies.poll_once()
     assert told.failed == 1
     assert ids(policies) == ["one"]
