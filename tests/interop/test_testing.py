@@ -204,6 +204,7 @@ def test_a_broker_ends_with_who_started_it_however_that_was(tmp_path: Path) -> N
 def test_an_interrupted_test_still_has_its_broker() -> None:
     code = (
         "import os, signal; from rivven.testing import Broker\n"
+        "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # A background job inherits SIG_IGN.
         "with Broker(topics=['t']) as broker:\n"
         "    try:\n"
         "        with broker.slow(0.01): os.killpg(0, signal.SIGINT)\n"

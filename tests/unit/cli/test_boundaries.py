@@ -32,8 +32,8 @@ MAY_IMPORT_THE_BROKER = {
     "authz.py",
 }
 
-VOCABULARY = ("rivven.core.actions", "rivven.text")
-"""What imports nothing else of the broker: help texts and answers are made of it."""
+VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
+"""What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
 
 def imports(path: Path) -> list[tuple[str, bool]]:

@@ -2,10 +2,10 @@
 
 import logging
 from collections.abc import Mapping
+from dataclasses import replace
 from uuid import UUID, uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from rivven.config.broker_settings import topic_defaults
 from rivven.errors import ErrorCode, RivvenError

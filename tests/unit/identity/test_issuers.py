@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from rivven.identity.authenticator import NO_CREDENTIAL, Credential
 from rivven.identity.issuers import Issuers, TrustedIssuer

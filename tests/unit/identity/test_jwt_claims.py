@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.jwt_claims import ClaimRefused, SignatureHeader, read_claims, read_header

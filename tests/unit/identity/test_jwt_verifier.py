@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import dataclasses
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected
 from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX
@@ -62,7 +63,7 @@ def _hs256(secret: bytes, **header: Any) -> str:
         (_hs256(RSA.public_pem(), kid="rsa"), "alg: 'HS256'"),
         (token(key=FOREIGN), "signature: not made by the key 'one'"),
         (token(key=FOREIGN, header={"jwk": FOREIGN.jwk(), "jku": "https://evil.example"}), "signature: "),
-        (token(key=replace(KEY, kid="rsa")), "alg: ES256 is not what the key is for"),
+        (token(key=dataclasses.replace(KEY, kid="rsa")), "alg: ES256 is not what the key is for"),
         (token(header={"crit": ["b64"], "b64": False}), "crit: "),
         (token(header={"typ": "logout+jwt"}), "typ: "),
         (token(iss=NAME + "/"), "iss: 'https://issuer.example/' is not a trusted issuer"),

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.token_records import Token, TokenOrigin, TokenSecret
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
