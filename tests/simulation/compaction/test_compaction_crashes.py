@@ -450,8 +450,7 @@ def test_a_full_disk_loses_nothing_and_leaves_no_file_behind() -> None:
     partition = Partition(random.Random(5))
     for _ in range(6):
         partition.write_segment(5)
-    room = partition.files.free_bytes(DIRECTORY) - partition.files.capacity_bytes
-    partition.files.capacity_bytes = 100 - room
+    partition.files.capacity_bytes = 0  # It stays full, even when compaction empties a whole segment.
     with pytest.raises(OSError, match="space"):
         partition.compact()
     partition.check()
