@@ -19,7 +19,7 @@ MARKS ?= not nightly
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test lint check bench nightly pythons dist lock format clean
+.PHONY: help run test lint check coverage bench nightly pythons dist lock format clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
@@ -43,12 +43,16 @@ lint:  ## format, lint, types and import contracts
 check: lint  ## the same and the fast tests, in about a minute
 	$(PYTEST) $(PARALLEL) -q tests/unit tests/architecture tests/golden
 
+coverage:  ## the unit tests, with a floor for line and branch coverage
+	@$(PYTHON) tools/environment.py dev $(VENV)
+	$(PYTEST) $(PARALLEL) -q --cov --timeout 600 tests/unit
+
 bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 	@$(PYTHON) tools/environment.py bench $(VENV)
 	$(PYTEST) -q benches --benchmark-enable --benchmark-only --benchmark-sort=name -p no:xdist
 	$(BIN)/python -m benches
 
-nightly:  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
+nightly: coverage  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
 		RIVVEN_TLS_SWAPS=1000 \
@@ -71,7 +75,7 @@ format:  ## rewrite the sources as ruff formats them
 	$(BIN)/ruff check --fix .
 
 clean:  ## remove everything that was made, but not ./data and its keys
-	rm -rf .venv build dist .pytest_cache .mypy_cache .ruff_cache .hypothesis .benchmarks .import_linter_cache
+	rm -rf .venv build dist .pytest_cache .mypy_cache .ruff_cache .coverage .hypothesis .benchmarks .import_linter_cache
 	rm -rf tests/interop/clients/node/node_modules tests/interop/clients/java/target reports
 	rm -f rivven/records/native.abi3.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

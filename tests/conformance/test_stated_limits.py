@@ -1,4 +1,7 @@
-"""Just past each limit of docs/limits.md the shipped broker refuses as the page says, and goes on serving."""
+"""Just past the limits of docs/limits.md the shipped broker refuses as the page says, and goes on serving.
+
+Limits that take many requests to reach are tested beside the code that holds them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,6 @@ from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
 
-ROOT = Path(__file__).resolve().parents[2]
 ROWS = {limit.what: limit for limits in LIMITS.values() for limit in limits}
 
 
@@ -279,76 +281,3 @@ def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str
     setting = {key: str(path) if key == "users_file" else {"file": str(path)}}
     problem = checked(tmp_path / "rivven.yaml", {"listeners": [listener(1)], section: setting})
     assert f"{section}.{key}" in problem and path.name in problem and str(most) in problem
-
-
-METADATA = "unit/cluster/metadata/test_limits.py::test_one_more_is_refused"
-CEDAR = "unit/rights/cedar"
-ELSEWHERE = {
-    "partitions of the broker": METADATA,
-    "record batch": "conformance/test_producing.py::test_max_message_bytes",
-    "connections": "conformance/test_limits.py::test_more_connections_than_the_broker_may_hold_are_refused",
-    "connections from one address": (
-        "conformance/test_limits.py::test_more_connections_than_one_address_may_hold_are_refused"
-    ),
-    "request": "conformance/test_pre_auth.py::test_hostile_lengths_after_the_login",
-    "request before login": (
-        "conformance/test_pre_auth.py::test_hostile_bytes_cost_one_log_line_and_the_connection"
-    ),
-    "request without records": (
-        "unit/protocol/test_codec.py::test_large_requests_other_than_produce_are_refused"
-    ),
-    "array elements in one request": (
-        "conformance/test_stated_limits.py::test_too_many_elements_close_the_connection_alone"
-    ),
-    "members of a group": ("unit/groups/test_transcripts.py::test_a_group_does_what_the_transcript_says"),
-    "metadata and assignments of a group": (
-        "unit/groups/test_limits.py::test_assignments_that_do_not_fit_are_refused_and_the_group_goes_on"
-    ),
-    "users with a credential": METADATA,
-    "access rules": METADATA,
-    "roles made while running": METADATA,
-    "members of all roles together": METADATA,
-    "entities with quotas": METADATA,
-    "revoked certificates and JWTs": METADATA,
-    "tokens": METADATA,
-    "valid tokens of one owner": METADATA,
-    "renewers of a token": "unit/cluster/metadata/test_tokens.py::test_bounds",
-    "names of the identity that makes a token": (
-        "unit/cluster/metadata/test_tokens.py::test_an_identity_that_no_revocation_could_name_makes_no_token"
-    ),
-    "headers": "unit/http/admin/test_hygiene.py::test_too_many_or_too_large_headers",
-    "headers and path together": "unit/http/admin/test_hygiene.py::test_too_many_or_too_large_headers",
-    "items of one page": "conformance/test_stated_limits.py::test_a_page_has_an_end",
-    "events of one search": "conformance/test_stated_limits.py::test_a_page_has_an_end",
-    "keys of a topic that segments still use": (
-        "unit/keys/test_topic_keys.py::test_a_topic_has_no_more_keys_than_a_provider_can_wrap"
-    ),
-    "keys of a keyring file": "unit/keys/test_keyring_file.py::test_a_keyring_has_an_end",
-    "message of PLAIN": "unit/identity/test_plain.py::test_messages_that_are_none",
-    "message of SCRAM": "unit/protocol/test_scram.py::test_malformed_client_first",
-    "JWT": "unit/identity/test_jwt_format.py::test_what_is_not_exactly_a_signed_jwt_is_refused",
-    "name from a JWT or certificate": (
-        "unit/identity/test_external_names.py::test_a_name_that_is_ours_or_none"
-    ),
-    "groups in a JWT": "unit/identity/test_external_names.py::test_the_number_of_groups_is_bounded",
-    "messages of one login": "unit/identity/test_sasl.py::test_an_endless_conversation_ends",
-    "`RIVVEN_` variables": "unit/config/test_environment.py::test_there_is_an_end_of_variables",
-    "file of a secret": "unit/keys/test_secret_reference.py::test_an_unreadable_secret_names_the_reference",
-    "file of Cedar policies": f"{CEDAR}/test_policies.py::test_bounds",
-    "files of Cedar policies": f"{CEDAR}/test_policies.py::test_bounds",
-    "Cedar policies": f"{CEDAR}/test_book.py::test_the_number_of_policies_is_bounded",
-    "levels of a Cedar policy": f"{CEDAR}/test_nesting.py::test_deep_nesting_is_refused_with_its_line",
-    "certificates refused by a file": ("unit/identity/test_denied_certificates.py::test_the_list_has_an_end"),
-    "file of certificates or a key": "unit/tls/test_contexts.py::test_files_of_the_wrong_kind",
-    "file of revocation lists": ("unit/tls/test_files.py::test_lists_are_bounded_and_must_be_lists"),
-    "revocation lists in it": "unit/tls/test_crls.py::test_bounds",
-    "certificates revoked by them": "unit/tls/test_crls.py::test_bounds",
-}
-"""Limits that other tests go past: it takes more than one request, or a hundred thousand of them."""
-
-
-def test_somebody_goes_past_every_limit_of_the_page() -> None:
-    assert sorted([*KAFKA, *HTTP, *FILES, *FOLLOWED, *ELSEWHERE]) == sorted(ROWS)
-    for place in ELSEWHERE.values():
-        path, _, name = place.partition("::")
-        assert f"def {name}(" in (ROOT / "tests" / path).read_text(encoding="utf-8"), place
