@@ -40,7 +40,7 @@ lint:  ## format, lint, types and import contracts
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-check: lint  ## the same and the fast tests, in about a minute
+check: lint  ## the same and the fast tests
 	$(PYTEST) $(PARALLEL) -q tests/unit tests/architecture tests/golden
 
 coverage:  ## the unit tests, with a floor for line and branch coverage
