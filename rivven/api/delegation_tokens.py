@@ -129,9 +129,10 @@ class DelegationTokenHandlers:
         context.access.about_oneself()
         wanted = None
         if request.owners is not None:
-            wanted = set[Principal]()
+            # A set would free its entries in random order, which holds the loop when there are very many.
+            wanted = dict[Principal, None]()
             async for some in this_turn().slices(request.owners):
-                wanted.update(Principal(owner.principal_type, owner.principal_name) for owner in some)
+                wanted |= {Principal(owner.principal_type, owner.principal_name): None for owner in some}
         now_ms = self._tokens.now_ms()
         asked = (
             token
@@ -159,8 +160,8 @@ def _owner(request: Any, requester: Principal) -> Principal:
     return Principal(request.owner_principal_type or "User", request.owner_principal_name)
 
 
-def _concerns(token: Token, wanted: set[Principal] | None) -> bool:
-    return wanted is None or token.owner in wanted or not wanted.isdisjoint(token.renewers)
+def _concerns(token: Token, wanted: dict[Principal, None] | None) -> bool:
+    return wanted is None or token.owner in wanted or not wanted.keys().isdisjoint(token.renewers)
 
 
 def _described(token: Token) -> Any:
