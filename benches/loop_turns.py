@@ -32,8 +32,9 @@ TURN_TARGET_MS: Final = 50.0
 ANSWER_SECONDS_MAX: Final = 600.0
 TRIES_MAX: Final = 5
 PROTOCOL: Final = "sasl_plaintext"
-COSTLY: Final = {ApiKey.CREATE_TOPICS: 20_000, ApiKey.METADATA: 20_000}
-"""Elements for the administrator where each makes a topic: as many as a broker holds."""
+COSTLY: Final = {ApiKey.CREATE_TOPICS: 20_000, ApiKey.METADATA: 2_000}
+"""Elements for the administrator where each makes a topic. CreateTopics gets as many as a broker holds.
+Metadata gets fewer, because it commits each topic alone and every commit is followed by a pass over all."""
 
 
 class TurnsBench:
