@@ -1,7 +1,7 @@
 """The trail: one chain for every sink, durable or refused intents, and what happens beyond the bounds."""
 
-import asyncio
 import json
+import sys
 
 import pytest
 
@@ -273,23 +273,17 @@ async def test_what_was_written_is_synced_within_the_interval() -> None:
     assert sink.synced == 1
 
 
-def test_a_decision_on_the_hot_path_is_cheap() -> None:
-    """The budget is 1 µs; a shared machine gets some more, an accident costs far more."""
-    import time
-
-    async def measure() -> float:
-        world = await memory_world((MemorySink(), True))
-        decided = world.trail.decided
-        decided(ALICE, WRITE, ALLOW)
-        best = 1.0
-        for _ in range(20):
-            started = time.perf_counter()
-            for _ in range(1000):
-                decided(ALICE, WRITE, ALLOW)
-            best = min(best, (time.perf_counter() - started) / 1000)
-        return best
-
-    assert asyncio.run(measure()) < 3e-6
+async def test_a_repeated_decision_is_only_counted() -> None:
+    """It is on the hot path, so it may cost one call in the trail and one in its counters."""
+    world = await memory_world((MemorySink(), True))
+    world.trail.decided(ALICE, WRITE, ALLOW)
+    calls = []
+    sys.setprofile(lambda frame, event, _: calls.append(frame.f_code.co_name) if event == "call" else None)
+    try:
+        world.trail.decided(ALICE, WRITE, ALLOW)
+    finally:
+        sys.setprofile(None)
+    assert calls == ["decided", "decided"]
 
 
 async def test_lines_are_json_of_one_shape() -> None:

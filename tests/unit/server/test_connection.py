@@ -86,7 +86,10 @@ async def test_each_large_frame_that_is_queued_holds_its_own(wired: Wired) -> No
     whole = produce(2, 5 * MIB)
     await wired.send(metadata(1))
     sending = asyncio.ensure_future(wired.send(whole * 12))
-    await asyncio.sleep(0.3)
+    async with asyncio.timeout(60):
+        while wired.requests.used_bytes < 7 * (len(whole) - 4):  # noqa: ASYNC110 - the budget has no event
+            await asyncio.sleep(0.01)
+    await asyncio.sleep(0.3)  # An eighth frame would be taken now.
     assert wired.produced == []
     assert wired.requests.used_bytes == 7 * (len(whole) - 4), "seven of 5 MiB fit 40 MiB"
     release.set()
