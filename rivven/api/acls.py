@@ -119,7 +119,7 @@ class AclHandlers:
                 elif doubt := doubt_about(bindings[index]):
                     principal = bindings[index].principal
                     _log.warning("a rule for %s will never match: %s", principal, doubt)
-            turn.again()
+            await turn.after_command()
         return m.CreateAclsResponse(results=results)
 
     async def delete_acls(self, context: RequestContext, request: Any) -> Any:
@@ -145,7 +145,7 @@ class AclHandlers:
         order = sorted(removed, key=lambda rule: rule.permission, reverse=True)
         async for some in turn.slices(order, RULES_AT_ONCE):
             await self._metadata.submit(RemoveAcls(tuple(some)))
-            turn.again()
+            await turn.after_command()
         return response
 
     def _check_enabled(self) -> None:

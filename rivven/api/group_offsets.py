@@ -130,7 +130,10 @@ class GroupOffsetHandlers:
             response.topics.append(_CommittedTopic(name=topic.name, partitions=answers))
         for start in range(0, len(offsets), OFFSETS_AT_ONCE):
             codes = await self._commit(context, request, offsets[start : start + OFFSETS_AT_ONCE])
-            turn.again()
+            if len(offsets) > OFFSETS_AT_ONCE:
+                await turn.after_command()
+            else:
+                turn.again()
             for entry, code in zip(entries[start : start + OFFSETS_AT_ONCE], codes, strict=True):
                 entry.error_code = code
         return response

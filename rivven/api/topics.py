@@ -122,7 +122,7 @@ class TopicHandlers:
         async for some in turn.slices(wanted, CHANGES_AT_ONCE):
             commands = [self._creation(item, request.validate_only) for item in some]
             replies = await self._metadata.submit_all(commands)
-            turn.again()
+            await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:
                     reply = await self._hosted(reply)
@@ -206,7 +206,7 @@ class TopicHandlers:
                 for item in some
             ]
             replies = await self._metadata.submit_all(commands)
-            turn.again()
+            await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:
                     reply = await self._hosted(reply)
@@ -243,7 +243,7 @@ class TopicHandlers:
                 topics.append(found)
         async for some in turn.slices(topics, CHANGES_AT_ONCE):
             replies = await self._metadata.submit_all([DeleteTopic(topic.topic_id) for topic in some])
-            turn.again()
+            await turn.after_command()
             for topic, reply in zip(some, replies, strict=True):
                 if isinstance(reply, RivvenError):
                     error = _not_deleted(topic.name, topic.topic_id, reply, context.api_version)

@@ -137,6 +137,11 @@ class TimeSlice:
         self._began = now = time.perf_counter()
         self._until = now + self._turns.seconds
 
+    async def after_command(self) -> None:
+        """Yield the loop and begin a new slice. A command that changes nothing returns without yielding."""
+        await asyncio.sleep(0)
+        self.again()
+
     async def next(self) -> None:
         """Yield the loop to others, and continue in this work's next slice."""
         self._busy_s += time.perf_counter() - self._began

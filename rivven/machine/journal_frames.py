@@ -32,6 +32,7 @@ PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
 STORED_BYTES_MAX = PAYLOAD_BYTES_MAX + 64
 """The largest stored payload. Sealing adds a nonce and a tag."""
 
+SNAPSHOT_SLICE_BYTES = 64 * 1024
 SNAPSHOT_SLICE = 200
 """Records encoded per turn of the event loop, and per frame, when the journal is rewritten (about 1 ms)."""
 
@@ -129,13 +130,15 @@ def records_of(payload: bytes) -> Iterator[JournalRecord]:
 
 
 def slices(records: Iterable[JournalRecord]) -> Iterator[list[JournalRecord]]:
-    """Records in groups of SNAPSHOT_SLICE."""
+    """Records in groups of SNAPSHOT_SLICE, or fewer if they are large and so take long to encode."""
     part: list[JournalRecord] = []
+    size = 0
     for record in records:
         part.append(record)
-        if len(part) == SNAPSHOT_SLICE:
+        size += len(record.value or b"")
+        if len(part) == SNAPSHOT_SLICE or size >= SNAPSHOT_SLICE_BYTES:
             yield part
-            part = []
+            part, size = [], 0
     if part:
         yield part
 

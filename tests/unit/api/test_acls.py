@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -153,3 +154,12 @@ async def test_without_an_authorizer_rules_are_not_promised() -> None:
     assert answer.error_code == ErrorCode.SECURITY_DISABLED
     answer = await world.call(DELETE, 3, m.DeleteAclsRequest(filters=[asked()]))
     assert answer.filter_results[0].error_code == ErrorCode.SECURITY_DISABLED
+
+
+async def test_rules_that_change_nothing_still_give_the_loop_back(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("rivven.api.acls.RULES_AT_ONCE", 1)
+    creating, turns = asyncio.ensure_future(create(world, *[rule(operation=0)] * 100)), 0
+    while not creating.done():
+        turns += 1
+        await asyncio.sleep(0)
+    assert all(creating.result()) and turns >= 100
