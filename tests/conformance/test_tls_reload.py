@@ -19,7 +19,7 @@ from tests.conformance.process import LogTail
 from tests.conformance.tls_peers import Returning, connected, served_by
 from tests.conformance.web import Web
 from tests.shipped.authority import Authority, Issued
-from tests.shipped.broker import ShippedBroker
+from tests.shipped.broker import START_SECONDS_MAX, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Connection
 from tests.shipped.running_time import running_time
@@ -109,6 +109,7 @@ class World:
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     made = World(tmp_path_factory.mktemp("world"))
     with made.broker:
+        served_by(made.ports()[-1], seconds=START_SECONDS_MAX)  # The first connection loads the Admin API.
         yield made
         assert made.broker.stop() == 0, made.broker.tail()
     assert "Traceback" not in made.broker.log.read_text(errors="replace"), made.broker.tail()

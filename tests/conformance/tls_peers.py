@@ -14,14 +14,14 @@ from tests.shipped.connection import Connection
 SECONDS_MAX = 5.0
 
 
-def served_by(port: int, name: str = "localhost") -> bytes:
+def served_by(port: int, name: str = "localhost", seconds: float = SECONDS_MAX) -> bytes:
     """The certificate (DER) that is shown there, whoever may come in."""
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3  # a client is done before the server has seen its own
     with (
-        socket.create_connection(("127.0.0.1", port), SECONDS_MAX) as sock,
+        socket.create_connection(("127.0.0.1", port), seconds) as sock,
         context.wrap_socket(sock, server_hostname=name) as tls,
     ):
         shown = tls.getpeercert(binary_form=True)
