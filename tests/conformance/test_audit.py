@@ -208,7 +208,7 @@ def test_the_commands_read_what_the_broker_wrote(
     report = json.loads(rivven_audit("verify", log_of(broker), "-o", "json"))
     assert report["intact"] is True and report["checkpoints"] >= 1 and report["findings"] == []
     lines = log_of(broker).read_bytes().splitlines()
-    lines[3] = lines[3].replace(b'"127.0.0.1"', b'"10.66.66.6"')
+    lines[3] = lines[3].replace(b'"timestamp":"2', b'"timestamp":"1')  # Every kind of event has a time.
     forged = tmp_path / "forged.log"
     forged.write_bytes(b"\n".join(lines) + b"\n")
     report = json.loads(rivven_audit("verify", forged, "-o", "json", code=7))
