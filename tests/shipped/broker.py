@@ -201,7 +201,7 @@ class ShippedBroker:
             return
         password, archive = _initialised()
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            tar.extractall(self.data, filter="tar")
+            unpack(tar, self.data)
         self.admin = Account(ADMIN, password)
 
     def _end(self, number: signal.Signals) -> int:
@@ -257,6 +257,14 @@ class ShippedBroker:
             if port == "0":
                 place["bind"] = f"{host}:{free_port(host.strip('[]'))}"
         self._write_config()
+
+
+def unpack(archive: tarfile.TarFile, directory: Path) -> None:
+    """Unpack one of our own archives with its modes, as files of the user who runs the tests."""
+    for member in archive:
+        member.uid, member.gid, member.uname, member.gname = os.getuid(), os.getgid(), "", ""
+    archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Debian 12's Python has no filters.
+    archive.extractall(directory)
 
 
 @functools.cache

@@ -17,7 +17,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupTopicPartit
 from confluent_kafka.admin import AdminClient
 
 from tests.conformance.encrypted import encryption
-from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker
+from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker, unpack
 from tests.shipped.connection import Account, Connection
 
 HERE = Path(__file__).parent
@@ -42,7 +42,7 @@ def broker(
         extra=extra,
     )
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
-        archive.extractall(made.directory, filter="data")
+        unpack(archive, made.directory)
     made.admin = Account(ADMIN, PASSWORD)
     with made:
         yield made
