@@ -27,7 +27,10 @@ def milliseconds(step: Callable[[], object]) -> float:
 
 
 def run(report: Report) -> None:
-    """Medians; each start ends when a topic has been made, each reset when it is there again."""
+    """Medians; each start ends when a topic has been made, each reset when it is there again.
+
+    The first broker of a test process imports the code, and those that start while one runs are forked.
+    """
     users = {"shop": "any password"}
     starts: dict[str, list[float]] = {}
     resets: list[float] = []
@@ -35,7 +38,10 @@ def run(report: Report) -> None:
     for number in range(ROUNDS):
         for name, options in (("plaintext", {}), ("TLS and SCRAM", {"tls": True, "users": users})):
             broker = Broker(topics=["orders"], **options)  # type: ignore[arg-type]
-            starts.setdefault(f"rivven.testing|{name}", []).append(milliseconds(broker.start))
+            starts.setdefault(f"rivven.testing|{name}, first", []).append(milliseconds(broker.start))
+            further = Broker(topics=["orders"], **options)  # type: ignore[arg-type]
+            starts.setdefault(f"rivven.testing|{name}, further", []).append(milliseconds(further.start))
+            further.stop()
             if options:
                 with sync.Producer(**broker.settings_for("rivven")) as producer:
                     producer.send("orders", b"one")
@@ -51,7 +57,7 @@ def run(report: Report) -> None:
                 starts.setdefault("Apache Kafka|plaintext", []).append(_peer(lambda: kafka))  # noqa: B023
     for name, measured in starts.items():
         who, _, how = name.partition("|")
-        target = {"TLS and SCRAM": "400"}.get(how, "")
+        target = "400" if how.startswith("TLS") else ""
         report.add(
             "broker for tests", who, f"start to the first topic, {how}", median(measured), "ms", target
         )

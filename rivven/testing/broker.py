@@ -13,8 +13,6 @@ import json
 import secrets
 import shutil
 import socket
-import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -26,16 +24,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rivven.testing.faults import FaultsOnDemand, duration
+from rivven.testing.processes import LOG_NAME, START_SECONDS_MAX, BrokerProcess
 
 if TYPE_CHECKING:
     from rivven_client.connection import Connection
     from rivven_client.consuming import Received
     from rivven_client.profile import Profile
-
-LOG_NAME = "log"
-
-START_SECONDS_MAX = 30.0
-"""A start takes a fraction of a second; machines of continuous integration are shared."""
 
 ANSWER_SECONDS_MAX = 30.0
 """For an order to the broker: most take a millisecond, a disk that has room again up to a second."""
@@ -92,7 +86,7 @@ class Broker(FaultsOnDemand):
         """Where the fixture itself connects: faults are for clients."""
         self._connection: Connection | None = None
         self._directory = Path()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: BrokerProcess | None = None
         self._orders: socket.socket | None = None
         self._one_order = threading.Lock()
         self._end: weakref.finalize[Any, Any] | None = None
@@ -114,28 +108,18 @@ class Broker(FaultsOnDemand):
     def _run(self) -> None:
         ready = self._directory / "ready.json"
         config = self._directory / "rivven.json"  # which is YAML too
-        config.write_text(json.dumps(self._configuration()))
-        command = [sys.executable, "-m", "rivven.testing.server", str(self._directory)]
-        self._orders, theirs = socket.socketpair()
+        process = self._process = BrokerProcess(self._directory)
+        self._orders = process.orders
         self._orders.settimeout(ANSWER_SECONDS_MAX)
-        with theirs, (self._directory / LOG_NAME).open("wb") as output:
-            process = subprocess.Popen(  # noqa: S603 - our own program and files
-                command,
-                stdin=theirs.fileno(),
-                stdout=output,
-                stderr=output,
-                cwd=self._directory,
-                start_new_session=True,  # Ctrl-C is for the tests, which need their broker to end well
-            )
         assert self._end is not None
         self._end.detach()
-        self._process = process
-        self._end = weakref.finalize(self, _end, process, self._orders, self._directory)
+        self._end = weakref.finalize(self, _end, process, self._directory)
+        config.write_text(json.dumps(self._configuration()))
+        process.start()
         deadline = time.monotonic() + START_SECONDS_MAX
         while not ready.exists():
-            if process.poll() is not None or time.monotonic() > deadline:
+            if process.ended(_POLL_SECONDS) or time.monotonic() > deadline:
                 raise BrokerFailed(f"the broker did not start:\n{self._log()}")
-            time.sleep(_POLL_SECONDS)
         addresses = json.loads(ready.read_text())["listeners"]
         self.bootstrap_servers, self._own_servers = addresses["tests"], addresses["fixture"]
 
@@ -384,8 +368,6 @@ def _line(connection: socket.socket) -> bytes:
     return received.splitlines()[-1]
 
 
-def _end(process: subprocess.Popen[bytes], orders: socket.socket, directory: Path) -> None:
-    process.kill()  # nothing of it is kept, so it need not close anything
-    process.wait()
-    orders.close()
+def _end(process: BrokerProcess, directory: Path) -> None:
+    process.kill()
     shutil.rmtree(directory, ignore_errors=True)

@@ -1,7 +1,7 @@
 """`rivven server` as `rivven.testing.Broker` starts it: the same command, with faults on demand.
 
-Three names that the broker is built from stand for their kin of `steered` and `interference`. It is started
-with the directory that has its configuration, which it removes once whoever started it is gone.
+Three classes of the broker are replaced by those of `steered` and `interference`. This program imports the
+broker and forks one process for each (`processes`). A broker whose test is gone removes its own directory.
 """
 
 from __future__ import annotations
@@ -21,21 +21,22 @@ if TYPE_CHECKING:
     from rivven.testing.steered import SteeredBroker
 
 
-def main(arguments: list[str]) -> int | str:
+def main() -> int | str:
     """Serve until the end; returns the exit code of `rivven server`, or why this does not start."""
     try:
-        orders = socket.socket(fileno=0)
-        [directory] = map(Path, arguments)
-    except (OSError, ValueError):
+        requests = socket.socket(fileno=0)
+    except OSError:
         return "rivven.testing.server is for rivven.testing.Broker to start; `rivven server` is for everybody"
     gc.disable()  # as that does: what is imported stays
     from rivven.app import network, serve, storage
     from rivven.server.listener import Listener
     from rivven.testing.in_force import FaultsInForce
     from rivven.testing.interference import FaultyListener, FillableFiles
+    from rivven.testing.processes import fork_on_request
     from rivven.testing.steered import CLIENTS, SteeredBroker
     from rivven_cli.main import run
 
+    directory, orders = fork_on_request(requests)
     faults = FaultsInForce()
     brokers: list[SteeredBroker] = []
 
@@ -62,4 +63,4 @@ def main(arguments: list[str]) -> int | str:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -232,6 +232,32 @@ def test_nothing_is_left_in_this_process() -> None:
     assert have() == before
 
 
+def test_brokers_share_a_launcher_and_nothing_else_and_it_ends_with_the_last() -> None:
+    code = """
+import os
+from rivven.testing import Broker
+
+def cluster(broker):
+    return broker.connection().admin().list_topics(timeout=30).cluster_id
+
+with Broker(topics=["t"]) as first:
+    with Broker() as second:
+        assert cluster(first) != cluster(second)
+        launcher = first._process._launcher.process
+        assert launcher is second._process._launcher.process
+    launcher.kill()
+    launcher.wait()
+    with Broker(topics=["t"]) as third:
+        assert first.records("t") == third.records("t") == []
+try:
+    os.waitpid(-1, os.WNOHANG)
+except ChildProcessError:
+    print("no child is left")
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert done.stdout == "no child is left\n", done.stderr
+
+
 def test_the_process_is_not_for_everybody() -> None:
     done = subprocess.run(
         [sys.executable, "-m", server.__name__, "x"],

@@ -1,0 +1,121 @@
+"""Starts the processes of test brokers.
+
+Most of a start is spent on imports. One launcher process therefore imports the broker and forks a new process
+for each. The launcher ends with the last of its brokers. `rivven.testing.server` is its program.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+import signal
+import socket
+import subprocess
+import sys
+import weakref
+from contextlib import suppress
+from pathlib import Path
+
+LOG_NAME = "log"
+
+START_SECONDS_MAX = 30.0
+"""A start takes a fraction of a second, but machines of continuous integration are shared."""
+
+
+class _Launcher:
+    def __init__(self, log: Path) -> None:
+        self.requests, theirs = socket.socketpair()
+        with theirs, log.open("ab") as output:
+            self.process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "rivven.testing.server"],
+                stdin=theirs.fileno(),
+                stdout=output,
+                stderr=output,
+                start_new_session=True,  # Ctrl-C is for the tests, which need their broker to end well.
+            )
+        weakref.finalize(self, _end_launcher, self.process, self.requests)
+
+
+def _end_launcher(process: subprocess.Popen[bytes], requests: socket.socket) -> None:
+    requests.close()
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(1)  # It first collects the exit codes of its brokers.
+    process.kill()
+    process.wait()
+
+
+_launchers = weakref.WeakValueDictionary[int, _Launcher]()
+"""By process id, because a forked test process must not use the launcher of its parent."""
+
+
+class BrokerProcess:
+    """The process of one broker. It reads its configuration from the directory and writes its log there."""
+
+    def __init__(self, directory: Path) -> None:
+        (directory / LOG_NAME).touch()
+        launcher = _launchers.get(os.getpid())
+        if launcher is None or launcher.process.poll() is not None:
+            launcher = _launchers[os.getpid()] = _Launcher(directory / LOG_NAME)
+        self._launcher: _Launcher | None = launcher
+        self._directory = directory
+        self._pid = 0
+        self.orders, their_orders = socket.socketpair()
+        # The broker is not our child, so we learn of its end when this socket closes.
+        self._alive, their_alive = socket.socketpair()
+        self._alive.settimeout(START_SECONDS_MAX)
+        with their_orders, their_alive, suppress(BrokenPipeError):
+            socket.send_fds(launcher.requests, [b"."], [their_orders.fileno(), their_alive.fileno()])
+
+    def start(self) -> None:
+        """Let the broker start, once its configuration is written. If that fails, `ended` is true."""
+        with suppress(OSError, ValueError):
+            self._pid = int(self._alive.recv(32))
+            self._alive.sendall(json.dumps([str(self._directory), dict(os.environ)]).encode() + b"\n")
+
+    def ended(self, wait_s: float = 0) -> bool:
+        """Whether the process is gone, or goes within this time."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._alive, selectors.EVENT_READ)
+            return not self._pid or bool(selector.select(wait_s))
+
+    def kill(self) -> None:
+        """End the process at once. Its data is not kept, so it need not close anything."""
+        if not self.ended():
+            with suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGKILL)
+            self.ended(START_SECONDS_MAX)
+        self.orders.close()
+        self._alive.close()
+        self._launcher = None
+
+
+def fork_on_request(requests: socket.socket) -> tuple[Path, socket.socket]:
+    """Be the launcher. This returns only in a new process, with its directory and its socket for orders."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel then leaves no zombies.
+    while descriptors := socket.recv_fds(requests, 1, 2)[1]:
+        if os.fork() == 0:
+            requests.detach()
+            return _become_broker(*descriptors)
+        for descriptor in descriptors:
+            os.close(descriptor)
+    with suppress(ChildProcessError):
+        os.wait()
+    os._exit(0)
+
+
+def _become_broker(orders: int, alive: int) -> tuple[Path, socket.socket]:
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    try:
+        os.write(alive, b"%d" % os.getpid())
+        with open(alive, "rb", closefd=False) as stream:
+            directory, environment = json.loads(stream.readline())
+    except (OSError, ValueError):  # The test gave up before the start.
+        os._exit(0)
+    os.environ.clear()
+    os.environ.update(environment)
+    os.chdir(directory)
+    with open(os.devnull, "rb") as nothing, open(LOG_NAME, "ab") as log:
+        for number, file in enumerate((nothing, log, log)):
+            os.dup2(file.fileno(), number)
+    return Path(directory), socket.socket(fileno=orders)
