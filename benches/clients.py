@@ -18,7 +18,7 @@ from benches.report import Report
 from rivven.testing import Broker
 from rivven_client import Consumer, PipelinedClient, Producer
 
-RECORDS, ROUNDS = 100_000, 3
+RECORDS, ROUNDS = 100_000, 5
 
 WINDOW = 10_000
 """Records without an answer, for all of them."""

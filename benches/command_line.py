@@ -7,6 +7,7 @@ import shutil
 import statistics
 import string
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +22,16 @@ LINE_BYTES = 100
 ROUNDS = 5
 TARGET = ">= 0.8"
 
+BARE_LOOP = """
+import collections, itertools, sys, confluent_kafka
+settings = {"delivery.report.only.error": True, "queue.buffering.max.messages": 0}
+producer = confluent_kafka.Producer({"bootstrap.servers": sys.argv[1], **settings})
+while lines := sys.stdin.buffer.readlines(1 << 18):
+    collections.deque(map(producer.produce, itertools.repeat(sys.argv[2]), lines), 0)
+producer.flush()
+"""
+"""The least that a program on confluent-kafka can do: no Python for a line, and no look at errors."""
+
 
 def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
     """Lines a second from a file, from the start of each process to its end."""
@@ -33,7 +44,7 @@ def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
     rivven = Rivven(directory / "broker").start()
     try:
         servers = rivven.connection("plaintext").bootstrap
-        topics = iter(f"lines-{number}" for number in range(2 * rounds))
+        topics = iter(f"lines-{number}" for number in range(4 * rounds))
 
         def measured(*command: str) -> Callable[[], float]:
             return lambda: _lines_per_second(rivven, next(topics), lines, command)
@@ -43,12 +54,18 @@ def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
             measured(kcat, "-P", "-b", servers, "-t"),
             measured(str(RIVVEN), "--bootstrap-server", servers, "produce"),
         )
+        bare = in_turns(
+            rounds,
+            measured(kcat, "-P", "-b", servers, "-t"),
+            measured(sys.executable, "-c", BARE_LOOP, servers),
+        )
     finally:
         rivven.stop()
     case = f"lines of {LINE_BYTES} B from a file, plaintext"
     report.add("command line", "Rivven", f"kcat -P, {case}", statistics.median(pair.first), "/s")
     report.add("command line", "Rivven", f"rivven produce, {case}", statistics.median(pair.second), "/s")
     report.add("command line", "Rivven", "the second to the first", pair.ratio(), "x", TARGET)
+    report.add("command line", "Rivven", "a bare loop over confluent-kafka to kcat", bare.ratio(), "x")
 
 
 def _lines_per_second(rivven: Rivven, topic: str, lines: Path, command: tuple[str, ...]) -> float:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import repeat, starmap
 from typing import TYPE_CHECKING, Any
@@ -31,6 +32,7 @@ SETTINGS = {
     "queue.buffering.max.kbytes": 262_144,
     "topic.metadata.propagation.max.ms": 5_000,  # after this a missing topic is an answer
 }
+CONNECT_S = 0.25
 QUEUE_POLL_S = 0.005  # short: the queue must not run empty while we wait for room in it
 
 
@@ -94,16 +96,28 @@ class BulkWriter:
         """Queue records; blocks while the queue is full."""
         if not records:
             return
+        if not self._sent:
+            self._connect(self._telling)
         if self._sent + len(records) < MANY:
             self._send(self._telling, records)
             return
         if self._quick is None:
             only_errors = {**self._settings, "delivery.report.only.error": True}
             self._quick = self._connection.producer(only_errors)
+            self._connect(self._quick)
         self._flush(self._telling)  # what it has comes first
-        *records, last = [*self._held, *records]
-        self._held = [last]
-        self._send(self._quick, records)
+        ready = [*self._held, *records]
+        self._held = [ready.pop()]
+        self._send(self._quick, ready)
+
+    def _connect(self, producer: Producer) -> None:
+        """librdkafka asks for its producer id after half a second, or once metadata has come from a broker
+        that it did not only bootstrap from. Failures are left for the records to meet."""
+        from confluent_kafka import KafkaException
+
+        with suppress(KafkaException):
+            for _ in range(2):
+                producer.list_topics(self._topic, CONNECT_S)
 
     def pause(self) -> None:
         """Hold nothing back: more records may take their time, or not come."""

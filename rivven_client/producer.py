@@ -162,6 +162,7 @@ class Producer(_Producing):
         message: Message,
     ) -> None:
         if error is None:
+            message.set_value(None)  # An answer that is kept must not keep a copy of the value.
             try:
                 answer.set_result(Sent(message))
             except asyncio.InvalidStateError:  # nobody waits any more

@@ -100,6 +100,10 @@ class Reading:
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
+        from confluent_kafka import Message
+
+        self._value_of: Callable[[Message], Any] = Message.value  # With `map`, no Python runs for a record.
+        self._error_of = Message.error
         self._settings = _settings(group, options, self._by_itself)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
@@ -153,7 +157,7 @@ class Reading:
         found = [first]
         if load is None and not self._unopened:  # No value can be bad, so all are taken at once.
             messages: list[Any] = self._batch[self._given : self._given + max(0, size - 1)]
-            found += [Record(message, message.value()) for message in messages]
+            found += map(Record, messages, map(self._value_of, messages))
             self._given += len(messages)
         try:
             while len(found) < size and (message := self.take()) is not None:
@@ -193,8 +197,9 @@ class Reading:
             found = self._called(partial(self._consumed, wait_s))
         finally:
             self._before_fetch = None
-        self._batch = [message for message in found if message.error() is None]
-        if len(self._batch) < len(found):
+        self._batch = found
+        if list(map(self._error_of, found)).count(None) < len(found):
+            self._batch = [message for message in found if message.error() is None]
             self._note_errors(found)
         if self._sought:
             for place in _first_of(self._batch):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from msgspec import Struct
+
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
@@ -12,13 +14,13 @@ Value = TypeVar("Value", covariant=True)
 Headers = list[tuple[str, bytes | None]]
 
 
-class _Place:
-    """Where a record is. The message of librdkafka is asked only for what somebody wants to know."""
+class _Place(Struct, eq=False):
+    """Where a record is. The message of librdkafka is asked only for what somebody wants to know.
 
-    __slots__ = ("_message",)
+    These are structs because one is made for every record, and a struct's constructor runs no Python.
+    """
 
-    def __init__(self, message: Message) -> None:
-        self._message = message
+    _message: Message
 
     @property
     def topic(self) -> str:
@@ -49,24 +51,19 @@ class _Place:
     def __repr__(self) -> str:  # without key and value, which may be secrets
         return f"<{type(self).__name__} {self.topic}-{self.partition}@{self.offset}>"
 
+    def __rich_repr__(self) -> list[tuple[str, Any]]:  # A struct would show its value in rich's tracebacks.
+        return [("topic", self.topic), ("partition", self.partition), ("offset", self.offset)]
 
-class Sent(_Place):
+
+class Sent(_Place, gc=False):
     """An acknowledged record: its topic, partition, offset and time."""
-
-    __slots__ = ()
 
 
 class Record(_Place, Generic[Value]):
     """A record that was read."""
 
-    __slots__ = ("value",)
-
     value: Value | None
     """As the consumer's format has it; None for a record without a value."""
-
-    def __init__(self, message: Message, value: Value | None) -> None:
-        self._message = message
-        self.value = value
 
     @property
     def key(self) -> bytes | None:
