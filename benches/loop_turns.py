@@ -34,7 +34,7 @@ TRIES_MAX: Final = 5
 PROTOCOL: Final = "sasl_plaintext"
 COSTLY: Final = {ApiKey.CREATE_TOPICS: 20_000, ApiKey.METADATA: 2_000}
 """Elements for the administrator where each makes a topic. CreateTopics gets as many as a broker holds.
-Metadata gets fewer, because it commits each topic alone and every commit is followed by a pass over all."""
+Metadata gets fewer, so that CreateTopics finds room: it commits each topic alone, in turns of its own."""
 
 
 class TurnsBench:

@@ -105,20 +105,20 @@ class AclHandlers:
         except RivvenError as error:
             return _create_failed(request, 0, error.code)
         turn = this_turn()
-        bindings: list[AclBinding] = []
-        async for some in turn.slices(request.creations):
-            bindings += map(_binding, some)
-        results = [_Created(error_message=None)] * len(bindings)
+        results = [_Created(error_message=None)] * len(request.creations)
         # Denials are added first, so that no intermediate state allows too much.
-        order = sorted(range(len(bindings)), key=lambda index: bindings[index].permission)
-        async for places in turn.slices(order, RULES_AT_ONCE):
-            command = CreateAcls(tuple(bindings[index] for index in places))
-            for index, refusal in zip(places, await self._metadata.submit(command), strict=True):
+        denials, others = list[int](), list[int]()
+        async for some in turn.slices(enumerate(request.creations)):
+            for index, creation in some:
+                (denials if creation.permission_type == Permission.DENY else others).append(index)
+        async for places in turn.slices(denials + others, RULES_AT_ONCE):
+            bindings = tuple(_binding(request.creations[index]) for index in places)
+            refusals = await self._metadata.submit(CreateAcls(bindings))
+            for index, binding, refusal in zip(places, bindings, refusals, strict=True):
                 if refusal is not None:
                     results[index] = _Created(error_code=refusal.code, error_message=refusal.message)
-                elif doubt := doubt_about(bindings[index]):
-                    principal = bindings[index].principal
-                    _log.warning("a rule for %s will never match: %s", principal, doubt)
+                elif doubt := doubt_about(binding):
+                    _log.warning("a rule for %s will never match: %s", binding.principal, doubt)
             await turn.after_command()
         return m.CreateAclsResponse(results=results)
 

@@ -67,7 +67,10 @@ class Audited:
             changes += found[: CHANGES_MAX - len(changes)]
             count += len(found)
             yield
-        events = [self._event(context, change.resource, INTENT, "", change.details) for change in changes]
+        events = []
+        for change in changes:
+            events.append(self._event(context, change.resource, INTENT, "", change.details))
+            yield
         return [*events, *self._rest(context, count, INTENT)]
 
     def results(
@@ -81,12 +84,10 @@ class Audited:
             outcomes += found[: CHANGES_MAX - len(outcomes)]
             count += len(found)
             yield
-        events = [
-            self._event(
-                context, outcome.resource, FAILURE if outcome.code else SUCCESS, _reason(outcome.code), {}
-            )
-            for outcome in outcomes
-        ]
+        events = []
+        for resource, code in outcomes:
+            events.append(self._event(context, resource, FAILURE if code else SUCCESS, _reason(code), {}))
+            yield
         return [*events, *self._rest(context, count, "unknown")]
 
     def abandoned(self, context: RequestContext, request: Any) -> list[AuditEvent]:

@@ -138,6 +138,8 @@ class ClusterHandlers:
         if request.topics is None:
             for partition in list(self._replicas):
                 wanted.setdefault(partition.topic_name, {})[partition.index] = partition
+                if turn.over():
+                    await turn.next()
         else:
             for asked in request.topics:
                 for index in asked.partitions:

@@ -5,6 +5,7 @@ One request may name topics and brokers, so every resource is authorised here by
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
 from typing import Any
@@ -235,20 +236,23 @@ class ConfigHandlers:
     ) -> Any:
         context.access.used = True
         turn = this_turn()
-        mentions: dict[tuple[int, str], list[Any]] = {}
+        mentions: Counter[str] = Counter()
         async for some in turn.slices(request.resources):
-            for resource in some:
-                mentions.setdefault((resource.resource_type, resource.resource_name), []).append(resource)
-        for (kind, name), named in mentions.items():
+            mentions.update(f"{resource.resource_type} {resource.resource_name}" for resource in some)
+        for resource in request.resources:
             if turn.over():
                 await turn.next()
+            kind, name = resource.resource_type, resource.resource_name
+            times = mentions.pop(f"{kind} {name}", 0)
+            if not times:
+                continue  # It was named before, and has its answer.
             entry = result(error_message=None, resource_type=kind, resource_name=name)
             response.responses.append(entry)
             try:
                 _authorise(context, Operation.ALTER_CONFIGS, kind, name)
-                if len(named) > 1:
+                if times > 1:
                     raise InvalidRequest("the resource is named twice")
-                changes = tuple(change(config) for config in named[0].configs)
+                changes = tuple(change(config) for config in resource.configs)
                 await self._alter_one(kind, name, changes, replace, request.validate_only)
             except RivvenError as error:
                 entry.error_code, entry.error_message = error.code, error.message

@@ -96,11 +96,15 @@ class CredentialHandlers:
             for entry in some:
                 results[entry.name] = results.get(entry.name) or self._refusal(entry)
                 changes.setdefault(entry.name, []).append(entry)
-        allowed = [user for user, refusal in results.items() if refusal is None]
+        allowed: list[str] = []
+        async for checked in turn.slices(results.items()):
+            allowed += [user for user, refusal in checked if refusal is None]
         for start in range(0, max(1, len(allowed)), USERS_AT_ONCE):
             users = allowed[start : start + USERS_AT_ONCE]
             results.update(
-                await self._metadata.submit(_command([change for u in users for change in changes[u]]))
+                await self._metadata.submit(
+                    _command([change for user in users for change in changes.pop(user)])
+                )
             )
             if turn.over():
                 await turn.next()
@@ -112,6 +116,7 @@ class CredentialHandlers:
                 else _Altered(user=user, error_code=error.code, error_message=error.message)
                 for user, error in answers
             ]
+        await turn.release(results)
         return response
 
     def _mechanisms(self, name: str) -> tuple[tuple[ScramMechanism, int], ...]:

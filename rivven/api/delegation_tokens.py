@@ -129,7 +129,6 @@ class DelegationTokenHandlers:
         context.access.about_oneself()
         wanted = None
         if request.owners is not None:
-            # A set would free its entries in random order, which holds the loop when there are very many.
             wanted = dict[Principal, None]()
             async for some in this_turn().slices(request.owners):
                 wanted |= {Principal(owner.principal_type, owner.principal_name): None for owner in some}
@@ -140,6 +139,7 @@ class DelegationTokenHandlers:
             if token.state(now_ms) == "active" and _concerns(token, wanted)
         )
         shown = [_described(token) for token in await visible_tokens(context.access, asked)]
+        await this_turn().release(wanted or {})
         return m.DescribeDelegationTokenResponse(tokens=shown)
 
     def _requester(self, context: RequestContext) -> Principal:

@@ -51,9 +51,6 @@ Buffers = list[bytes | bytearray | memoryview]
 SHORT_BYTES = 1024
 """A request up to this size cannot name more than a piece can hold."""
 
-FREED_AT_ONCE = 10_000
-"""References given up in one go."""
-
 PRODUCE_PIECE = 100
 """Partitions and topics of a long Produce that are appended in one go: 2 ms of work."""
 
@@ -411,10 +408,7 @@ class Dispatch:
         for used in (response, call.request):
             await turn.through(emptied(used))
         for _, items in call.denied:
-            while items:
-                del items[-FREED_AT_ONCE:]
-                if turn.over():
-                    await turn.next()
+            await turn.release(items)
         return buffers
 
     def _denying(self, call: KafkaRequest, response: Any) -> Generator[None, None, None]:

@@ -50,8 +50,9 @@ class QuotaHandlers:
 
     async def describe_client_quotas(self, context: RequestContext, request: Any) -> Any:
         """The entities whose types and names the components match; all of them without components."""
-        wanted = {component.entity_type: component for component in request.components}
-        if len(wanted) != len(request.components):
+        components = request.components[: len(ENTITY_TYPES) + 1]  # Among so many, one is wrong already.
+        wanted = {component.entity_type: component for component in components}
+        if len(wanted) != len(components):
             raise InvalidRequest("an entity type is named twice")
         if unknown := wanted.keys() - ENTITY_TYPES:
             raise RivvenError(f"there is no entity type {min(unknown)}", ErrorCode.UNSUPPORTED_VERSION)
@@ -93,6 +94,7 @@ class QuotaHandlers:
                     answers[index] = _answer(request.entries[index], error.code, error.message)
             if turn.over():
                 await turn.next()
+        await turn.release(alterations)
         return _Altered(entries=answers)
 
 

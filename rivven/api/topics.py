@@ -109,7 +109,8 @@ class TopicHandlers:
         """One result per name. v5+ adds the topic's effective settings if the caller may see them."""
         response, turn = m.CreateTopicsResponse(), this_turn()
         unique, repeated = await _by_name(turn, request.topics)
-        response.topics += [_failed_creation(name, _twice()) for name in repeated]
+        async for names in turn.slices(repeated):
+            response.topics += [_failed_creation(name, _twice()) for name in names]
         wanted = []
         for item in unique:
             try:
@@ -160,7 +161,7 @@ class TopicHandlers:
             return error
         if topic.topic_id not in self._metadata.image.topics_by_id:
             # The topic was deleted while its partitions were opened, so the removal may have missed them.
-            await self._replicas.sync_with(self._metadata.image)
+            await self._replicas.sync_with(self._metadata.image, [topic.topic_id])
             return UnknownTopicOrPartition("the topic was deleted")
         return current
 
@@ -192,7 +193,8 @@ class TopicHandlers:
         """Grow topics; one result per name."""
         response, turn = m.CreatePartitionsResponse(), this_turn()
         unique, repeated = await _by_name(turn, request.topics)
-        response.results += [_grown(name, _twice()) for name in repeated]
+        async for names in turn.slices(repeated):
+            response.results += [_grown(name, _twice()) for name in names]
         async for some in turn.slices(unique, CHANGES_AT_ONCE):
             commands = [
                 CreatePartitions(
@@ -320,14 +322,17 @@ async def _by_name(turn: TimeSlice, items: list[Any]) -> tuple[list[Any], list[s
         counts.update(item.name for item in some)
     async for some in turn.slices(items):
         unique += [item for item in some if counts[item.name] == 1]
-    return unique, [name for name, count in counts.items() if count > 1]
+    repeated: list[str] = []
+    async for counted in turn.slices(counts.items()):
+        repeated += [name for name, count in counted if count > 1]
+    return unique, repeated
 
 
 def _mention(name: str | None, topic_id: Any) -> Any:
-    """The name or id of a topic in a request. This avoids a new object for each of 100,000 names."""
+    """The name or id of a topic in a request. It is no tuple, which the garbage collector would scan."""
     if name is None:
         return topic_id
-    return name if topic_id == NULL_UUID else (name, topic_id)
+    return name if topic_id == NULL_UUID else topic_id.bytes + name.encode(errors="surrogatepass")
 
 
 def _twice() -> RivvenError:

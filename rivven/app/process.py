@@ -70,12 +70,7 @@ def settle() -> None:
     gc.enable()
 
 
-def settle_partitions() -> None:
-    """Like `settle`, after many partitions were created. They can be a million objects, and scanning those
-    for garbage stalls the broker for a tenth of a second."""
-    gc.freeze()
-
-
-def settle_late_imports() -> None:
-    """Like `settle`, for the HTTP listener's late imports. Collecting now would stall clients."""
+def settle_again() -> None:
+    """Like `settle`, after late imports or much new metadata. Those can be a million objects, and scanning
+    them for garbage would stall clients for several tenths of a second."""
     gc.freeze()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 from rivven.app.storage import Storage
@@ -51,13 +52,13 @@ def start_compaction(
     metrics.watch_unreadable(examiner.unreadable)
     tasks.spawn(examiner.run(), "examination")
 
-    def compactable() -> list[PartitionLog]:
+    def compactable() -> Iterable[PartitionLog]:
         """Where min.compaction.lag.ms protects records, their true times must be known. Nothing is compacted
         on a full disk, because new segments would use up the reserve for deletions."""
         if storage.is_full():
             return []
-        logs = [partition.log for partition in replicas]
-        return [log for log in logs if not (log.config.min_compaction_lag_ms and examiner.waits(log))]
+        logs = (partition.log for partition in replicas)
+        return (log for log in logs if not (log.config.min_compaction_lag_ms and examiner.waits(log)))
 
     compactor = Compactor(
         logs=compactable,

@@ -10,9 +10,11 @@ of one kind are counted together, whatever their names.
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from rivven.audit.events import (
     ALLOWED,
@@ -75,18 +77,35 @@ class _Together(NamedTuple):
     rule: str = ""
 
 
-class _Count:
+class _Kind(Struct, frozen=True, gc=False):
+    """What makes decisions equal. There are many kinds and counts, so the garbage collector ignores them."""
+
+    principal: object
+    host: str
+    listener: str
+    groups: object
+    mechanism: str
+    tls: object
+    client_id: str
+    scope: object
+    operation: Operation
+    resource_type: ResourceType
+    resource_name: str
+    allowed: bool
+    reason: str
+    engine: str
+    rule: str
+
+
+class _Count(Struct, gc=False):
     """How often one kind of decision was taken in this period."""
 
-    __slots__ = ("action", "count", "decision", "reported", "subject")
-
-    def __init__(self, subject: Asking, action: Asked, decision: Decided) -> None:
-        self.subject = subject
-        self.action = action
-        self.decision = decision
-        self.count = 0
-        self.reported = 0
-        """How many of them had an event of their own."""
+    subject: Asking
+    action: Asked
+    decision: Decided
+    count: int = 0
+    reported: int = 0
+    """How many of them had an event of their own."""
 
 
 class Decisions:
@@ -96,8 +115,10 @@ class Decisions:
         self._each = each
         self._by_subject: dict[int, tuple[Asking, dict[Asked, _Count]]] = {}
         """The key is `id(subject)`. The subject is kept alive, so that its id is not reused."""
-        self._counts: dict[Key, _Count] = {}
-        self._seen: OrderedDict[Key, None] = OrderedDict()
+        self._counts: dict[_Kind, _Count] = {}
+        self._seen: dict[_Kind, None] = {}
+        self._seen_earlier: dict[_Kind, None] = {}
+        """The older half of what was used before. It is forgotten when the newer half is full."""
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
         """Bytes of lines by whom and what they are about, since the last `renew`."""
@@ -131,13 +152,13 @@ class Decisions:
 
     def counts(self) -> Iterator[AuditEvent]:
         """End the period and return the counts that no single event covers. They can be consumed later."""
-        ended = [self._counts, self._together]
+        ended = [self._counts.values(), self._together.values()]
         self._counts, self._together, self._by_subject = {}, {}, {}
         return self._events(ended)
 
     @staticmethod
-    def _events(ended: list[dict[Key, _Count]]) -> Iterator[AuditEvent]:
-        for count in (count for counts in ended for count in counts.values()):
+    def _events(ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
+        for count in chain.from_iterable(ended):
             unreported = count.count - count.reported
             if unreported:
                 yield _event(count, unreported, first_use=False)
@@ -163,12 +184,12 @@ class Decisions:
         self._by_subject.setdefault(id(subject), (subject, {}))[1][action] = count
         if not decision.allowed or self._each:
             return self._repeated(count, request_id)
-        if key in self._seen:
-            self._seen.move_to_end(key)
-            return None
+        known = key in self._seen or key in self._seen_earlier
         self._seen[key] = None
-        if len(self._seen) > SEEN_MAX:
-            self._seen.popitem(last=False)
+        if len(self._seen) >= SEEN_MAX // 2:
+            self._seen_earlier, self._seen = self._seen, {}
+        if known:
+            return None
         count.reported += 1
         return _event(count, 1, first_use=True, request_id=request_id())
 
@@ -219,8 +240,8 @@ def _same(decided: Decided, other: Decided) -> bool:
     return decided.allowed is other.allowed and decided.reason == other.reason and decided.rule == other.rule
 
 
-def _key(subject: Asking, action: Asked, decision: Decided) -> Key:
-    return (
+def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
+    return _Kind(
         subject.principal,
         subject.host,
         subject.listener,

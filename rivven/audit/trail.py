@@ -251,7 +251,12 @@ class AuditTrail:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._threads.soon(self._drain)
+            self._threads.soon(self._drain_scheduled)
+
+    def _drain_scheduled(self) -> None:
+        # Only this call clears the flag. Otherwise every direct drain would add one more to each turn.
+        self._scheduled = False
+        self._drain()
 
     async def _chain_pending(self) -> int:
         """Chain what is pending now and ask for it on stable storage; returns the number of its last line."""
@@ -287,7 +292,6 @@ class AuditTrail:
 
     def _drain(self, *, durable: bool = False) -> None:
         """Chain a piece of what is pending and hand it to the sinks; the rest follows by itself."""
-        self._scheduled = False
         chain = self._chain
         if chain is None:
             return

@@ -14,15 +14,13 @@ from uuid import UUID
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log.directory import LogDirectory
 from rivven.log.sealing import SegmentKeys
 from rivven.log.store import LogStore
 
 _log = logging.getLogger("rivven.replication")
-
-LOADS_PER_TURN = 64
-"""Partitions opened before other tasks get a turn: a clean one takes well under 0.1 ms."""
 
 
 class TopicView(Protocol):
@@ -46,7 +44,7 @@ class ImageView(Protocol):
     """The part of the metadata image that is needed here."""
 
     @property
-    def topics(self) -> Mapping[str, TopicView]: ...
+    def topics_by_id(self) -> Mapping[UUID, TopicView]: ...
 
 
 class TopicKeys(SegmentKeys, Protocol):
@@ -85,6 +83,9 @@ class Replicas:
         self._keys = keys
         self._defaults = topic_defaults
         self._topics: dict[str, _HostedTopic] = {}
+        self._names: dict[UUID, str] = {}
+        self._unchecked: set[UUID] = set()
+        """Topics for the next `sync_with`: they could not be hosted, or may be deleted since they were."""
         self._lock = asyncio.Lock()
         self.version = 0
         """Rises with every change of what `partition` finds or of a leader epoch: caches key on it."""
@@ -109,7 +110,8 @@ class Replicas:
         return hosted is not None and hosted.internal
 
     def __iter__(self) -> Iterator[Partition]:
-        for hosted in self._topics.values():
+        """The caller may pause between partitions, and must then expect deleted ones."""
+        for hosted in list(self._topics.values()):
             yield from hosted.partitions
 
     def __len__(self) -> int:
@@ -124,25 +126,32 @@ class Replicas:
         """
         await self._prepare((topic,))
         async with self._lock:
+            self._unchecked.add(topic.topic_id)
             await self._host(topic)
 
-    async def sync_with(self, image: ImageView) -> None:
-        """Create, grow, reconfigure and delete so that what is hosted equals the image."""
-        topics = image.topics
-        await self._prepare([topic for topic in topics.values() if not self._up_to_date(topic)])
+    async def sync_with(self, image: ImageView, topic_ids: Iterable[UUID] | None = None) -> None:
+        """Create, grow, reconfigure and delete these topics, by default all, as the image has them."""
+        topics = image.topics_by_id
+        ids = list(self._unchecked.union(topic_ids) if topic_ids is not None else {**self._names, **topics})
+        self._unchecked = set()
+        await self._prepare(
+            [
+                topic
+                async for key in pausing(ids)
+                if (topic := topics.get(key)) and not self._up_to_date(topic)
+            ]
+        )
         async with self._lock:
-            for name, hosted in list(self._topics.items()):
-                current = topics.get(name)
-                if current is None or current.topic_id != hosted.topic_id:
-                    await self._remove(name)
-            for count, topic in enumerate(list(topics.values())):
-                if not self._up_to_date(topic):
+            async for topic_id in pausing(ids):
+                if topic_id in self._names and topic_id not in topics:
+                    await self._remove(self._names[topic_id])
+            async for topic_id in pausing(ids):
+                if (topic := topics.get(topic_id)) and not self._up_to_date(topic):
                     try:
                         await self._host(topic)
                     except RivvenError as error:
+                        self._unchecked.add(topic_id)
                         _log.error("cannot host topic %s: %s", topic.name, error)
-                if count % LOADS_PER_TURN == LOADS_PER_TURN - 1:
-                    await asyncio.sleep(0)
 
     def _up_to_date(self, topic: TopicView) -> bool:
         known = self._topics.get(topic.name)
@@ -153,29 +162,28 @@ class Replicas:
         if self._keys is None:
             return
         wanted: dict[UUID, str | None] = {}
-        for topic in topics:
+        async for topic in pausing(topics):
             config = running_config(topic.configs, self._defaults)
             wanted[topic.topic_id] = config.encryption_key if config.encryption_enabled else None
         if wanted:
             await self._keys.prepare(wanted)
 
-    def reconfigure_all(self, defaults: Mapping[str, str], topics: Iterable[TopicView]) -> None:
+    async def reconfigure_all(self, defaults: Mapping[str, str], image: ImageView) -> None:
         """Broker-wide topic defaults changed: every log takes its new configuration."""
         self._defaults = defaults
-        for topic in topics:
-            hosted = self._topics.get(topic.name)
-            if hosted is not None:
+        async for hosted in pausing(list(self._topics.values())):
+            if topic := image.topics_by_id.get(hosted.topic_id):
                 self._configure(hosted, running_config(topic.configs, defaults))
 
     async def _host(self, topic: TopicView) -> None:
         hosted = self._topics.get(topic.name)
+        if hosted is not None and hosted.version > topic.version:
+            return  # A newer image was applied while this call waited for keys outside the lock.
         if hosted is not None and hosted.topic_id != topic.topic_id:
             await self._remove(topic.name)
             hosted = None
         if hosted is None:
             hosted = _HostedTopic(topic)
-        if hosted.version > topic.version:
-            return  # a newer image was applied while this call waited for keys outside the lock
         config = running_config(topic.configs, self._defaults)
         if hosted.partitions and hosted.version != topic.version:
             self._configure(hosted, config)
@@ -190,6 +198,7 @@ class Replicas:
             hosted.partitions.append(partition)
         hosted.version = topic.version
         self._topics[topic.name] = hosted
+        self._names[topic.topic_id] = topic.name
         self.version += 1
 
     def _changed(self) -> None:
@@ -202,6 +211,7 @@ class Replicas:
 
     async def _remove(self, name: str) -> None:
         hosted = self._topics.pop(name)
+        del self._names[hosted.topic_id]
         self.version += 1
         for partition in hosted.partitions:
             partition.retire()

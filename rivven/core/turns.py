@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Generator, Hashable, Iterable
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 TURN_SECONDS: Final = 0.002
 """The length of one time slice. A small request takes a tenth of that."""
@@ -29,6 +29,14 @@ NEVER: Final = 1 << 30
 T = TypeVar("T")
 
 _CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
+
+
+async def pausing(items: Iterable[T], every: int = 64) -> AsyncIterator[T]:
+    """Yield the items and let other tasks run in between. This is for work that belongs to no request."""
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % every == 0:
+            await asyncio.sleep(0)
 
 
 class Scheduler:
@@ -139,7 +147,7 @@ class TimeSlice:
 
     async def after_command(self) -> None:
         """Yield the loop and begin a new slice. A command that changes nothing returns without yielding."""
-        await asyncio.sleep(0)
+        await (asyncio.sleep(0) if self.pieces == 1 else self._turns.wait(self._whose))
         self.again()
 
     async def next(self) -> None:
@@ -158,6 +166,13 @@ class TimeSlice:
             yield some
             if self.over():
                 await self.next()
+
+    async def release(self, items: list[Any] | dict[Any, Any]) -> None:
+        """Empty a large collection in slices, because freeing all its items at once would hold the loop."""
+        pop = items.pop if isinstance(items, list) else items.popitem
+        async for some in self.slices(range(len(items))):
+            for _ in some:
+                pop()
 
     async def through(self, steps: Generator[None, None, T]) -> T:
         """Run a generator to its end. It yields at the points where other work may run."""

@@ -48,7 +48,7 @@ class TopicErasure:
                 if error.code is not ErrorCode.UNKNOWN_TOPIC_ID:
                     raise
         # Removing the partitions also removes their caches, decrypted tails and waiting readers.
-        await self._replicas.sync_with(self._metadata.image)
+        await self._replicas.sync_with(self._metadata.image, [topic_id])
         await self._files_gone(topic_id)
 
     async def _files_gone(self, topic_id: UUID) -> None:

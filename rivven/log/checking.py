@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from rivven.clock import Clock
+from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
 from rivven.log.compactor import Workers
@@ -73,7 +74,7 @@ class LogChecker:
         """One pass over all logs."""
         logs = list(self._logs())
         first = self._clock.now_ms() % len(logs) if logs else 0
-        for log in (*logs[first:], *logs[:first]):
+        async for log in pausing((*logs[first:], *logs[:first])):
             try:
                 await self._check(log)
             except (OSError, RivvenError) as error:

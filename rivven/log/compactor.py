@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from uuid import UUID
 
 from rivven.clock import Clock
+from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log import compaction_swap
 from rivven.log.checkpoint import PartitionKey
@@ -159,7 +160,7 @@ class Compactor:
         now_ms = self._clock.now_ms()
         best: tuple[CleanableLog, CleanableView, CleaningPlan] | None = None
         present: set[PartitionKey] = set()
-        for log in list(self._logs()):
+        async for log in pausing(self._logs()):
             key = (log.topic_id, log.partition)
             present.add(key)
             if key in self._uncleanable or key in self._claims or self._paused_until_ms.get(key, 0) > now_ms:

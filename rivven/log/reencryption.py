@@ -17,6 +17,7 @@ from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from rivven.clock import Clock
+from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log import compaction_swap
 from rivven.log.checkpoint import PartitionKey
@@ -166,7 +167,7 @@ class Reencryptor:
         topics = self._keys.rewriting()
         for topic_id in topics:
             await self._reencrypt_topic(topic_id)
-        present = {log.key for log in self._logs()}
+        present = {log.key async for log in pausing(self._logs())}
         for state in (self._damaged, self._paused):
             for key in state.keys() - present:
                 del state[key]

@@ -14,10 +14,9 @@ because it may describe a state that depends on them.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
@@ -40,9 +39,6 @@ event does not spin on a dead disk."""
 
 LOAD_SLICE = 2_000
 """Records replayed per turn of the event loop at start (about 10 ms)."""
-
-SNAPSHOT_SLICE = 1_000
-"""Events of a snapshot made per turn of the event loop."""
 
 
 class _Decision:
@@ -165,7 +161,7 @@ class Runner(Generic[M]):
         except RivvenError as error:
             if ticket is None:
                 raise
-            outcome = Outcome(replies=((ticket, error),))
+            outcome = Outcome(replies=((ticket, error.with_traceback(None)),))  # or it would form a cycle
         except BaseException:
             if ticket is not None:
                 self._waiting.pop(ticket, None)
@@ -281,27 +277,17 @@ class Runner(Generic[M]):
 
     async def _compact(self) -> None:
         try:
-            index, events = await self.snapshot()
             if self._decisions:
                 return  # the next commit that leaves nothing in flight tries again
+            index, events = self.snapshot()
             encode = self.committed.encode
             await self._journal.compact(map(encode, events), index)
         finally:
             self._compacting = False
 
-    async def snapshot(self) -> tuple[int, list[Any]]:
-        """The index of the newest applied entry, and the events that recreate the state at that index.
-
-        The events are collected in slices. If a commit comes in between, they are collected again at once.
-        """
-        events: list[Any] = []
-        index, left = self.applied_index, iter(self.committed.snapshot())
-        while some := list(itertools.islice(left, SNAPSHOT_SLICE)):
-            events += some
-            await asyncio.sleep(0)
-            if self.applied_index != index:
-                return self.applied_index, list(self.committed.snapshot())
-        return index, events
+    def snapshot(self) -> tuple[int, Iterable[Any]]:
+        """The index of the newest applied entry, and the events that recreate the state at that index."""
+        return self.applied_index, self.committed.snapshot()
 
     # -- failing ---------------------------------------------------------------------------------------------
 

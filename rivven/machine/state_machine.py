@@ -62,7 +62,10 @@ class StateMachine(Protocol):
         ...
 
     def snapshot(self) -> Iterable[Any]:
-        """Durable events that recreate the durable part of this state in an empty machine."""
+        """Durable events that recreate the durable part of this state in an empty machine.
+
+        A journal that compacts reads them over many turns of the loop, so later changes must not affect them.
+        """
         ...
 
     def encode(self, event: Any) -> JournalRecord:

@@ -113,8 +113,8 @@ class Acls:
 
     def events(self) -> Iterator[Any]:
         bindings = self.bindings
-        for start in range(0, len(bindings), ACLS_PER_RECORD):
-            yield AclsAdded(bindings[start : start + ACLS_PER_RECORD])
+        starts = range(0, len(bindings), ACLS_PER_RECORD)
+        return (AclsAdded(bindings[start : start + ACLS_PER_RECORD]) for start in starts)
 
 
 def _acl_members(binding: AclBinding) -> list[Any]:
@@ -159,7 +159,7 @@ def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], lis
                 added[binding] = None
             results.append(None)
         except RivvenError as error:
-            results.append(error)
+            results.append(error.with_traceback(None))  # A traceback would form a cycle with `results`.
     return ((AclsAdded(tuple(added)),) if added else ()), results
 
 
@@ -177,7 +177,7 @@ def delete_acls(
             removed.update(dict.fromkeys(matched))
             results.append(matched)
         except RivvenError as error:
-            results.append(error)
+            results.append(error.with_traceback(None))
     return ((AclsRemoved(tuple(removed)),) if removed else ()), results
 
 

@@ -61,5 +61,4 @@ class AuditHeads:
         self.head = event
 
     def events(self) -> Iterator[AuditHeadKept]:
-        if self.head is not None:
-            yield self.head
+        return iter(() if self.head is None else (self.head,))

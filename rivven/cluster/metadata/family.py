@@ -7,6 +7,7 @@ other families only through their public members, which it finds with `Image.of`
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, ClassVar, Protocol, TypeVar
 
 from msgspec import Struct
@@ -48,7 +49,7 @@ class Family(Protocol):
         ...
 
     def events(self) -> Iterator[Any]:
-        """Events that make an empty family equal to this one."""
+        """Events that make an empty family equal to this one as it is now, however late they are read."""
         ...
 
 
@@ -83,5 +84,4 @@ class Image:
 
     def events(self) -> Iterator[Any]:
         """Events that make an empty image equal to this one, versions aside."""
-        for family in self._families.values():
-            yield from family.events()
+        return chain(*[family.events() for family in self._families.values()])

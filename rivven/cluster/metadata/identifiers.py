@@ -74,7 +74,7 @@ class Identifiers:
                 self.next_producer_id = next_id
 
     def events(self) -> Iterator[Any]:
-        if self.cluster_id:
-            yield ClusterInitialised(self.cluster_id)
+        events: list[Any] = [ClusterInitialised(self.cluster_id)] if self.cluster_id else []
         if self.next_producer_id:
-            yield ProducerIdsReserved(self.next_producer_id)
+            events.append(ProducerIdsReserved(self.next_producer_id))
+        return iter(events)

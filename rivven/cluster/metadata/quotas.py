@@ -100,7 +100,7 @@ class QuotaFamily:
                 touched[alteration.entity] = None
                 replies.append(None)
             except RivvenError as error:
-                replies.append(error)
+                replies.append(error.with_traceback(None))  # A traceback would form a cycle.
         if command.validate_only:
             return (), replies
         events = tuple(
@@ -118,7 +118,7 @@ class QuotaFamily:
             self._values.pop(event.entity, None)
 
     def events(self) -> Iterator[Any]:
-        return (QuotasChanged(entity, values) for entity, values in self._values.items())
+        return (QuotasChanged(entity, values) for entity, values in self._values.copy().items())
 
     def _altered(
         self, wanted: Mapping[QuotaEntity, Mapping[str, float]], alteration: QuotaAlteration

@@ -231,7 +231,7 @@ class Revocations:
         self.version = version
 
     def events(self) -> Iterator[Any]:
-        return (Revoked(entry) for entry in self._entries.values())
+        return map(Revoked, list(self._entries.values()))
 
 
 def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:

@@ -218,12 +218,12 @@ class Roles:
                     del self._members[role]
 
     def events(self) -> Iterator[Any]:
-        for role in self.roles.values():
-            yield RolePut(role)
+        events: list[Any] = list(map(RolePut, self.roles.values()))
         for name, members in self._members.items():
             listed = tuple(members)
             for start in range(0, len(listed), MEMBERS_PER_COMMAND_MAX):
-                yield RoleGranted(name, listed[start : start + MEMBERS_PER_COMMAND_MAX])
+                events.append(RoleGranted(name, listed[start : start + MEMBERS_PER_COMMAND_MAX]))
+        return iter(events)
 
 
 def _principals(members: tuple[str, ...]) -> tuple[str, ...]:

@@ -321,7 +321,7 @@ class Tokens:
             del self._by_owner[token.owner]
 
     def events(self) -> Iterator[Any]:
-        return (TokenStored(token) for token in self._tokens.values())
+        return map(TokenStored, list(self._tokens.values()))
 
 
 def _check_active(token: Token, now_ms: int) -> None:

@@ -90,6 +90,9 @@ class TopicConfigsChanged(Struct, frozen=True):
     configs: Mapping[str, str]
 
 
+TopicEvent = TopicCreated | TopicDeleted | PartitionsAdded | TopicConfigsChanged
+
+
 class BrokerConfigsChanged(Struct, frozen=True):
     """All dynamic broker settings of one scope after the change; scope "" is the whole cluster, else a node
     id.
@@ -208,8 +211,10 @@ class Topics:
         self.by_id[topic.topic_id] = topic
 
     def events(self) -> Iterator[Any]:
-        for topic in self.by_name.values():
-            yield TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
+        return (
+            TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
+            for topic in list(self.by_name.values())
+        )
 
 
 class BrokerConfigs:
@@ -245,7 +250,7 @@ class BrokerConfigs:
             self.by_scope.pop(event.scope, None)
 
     def events(self) -> Iterator[Any]:
-        return (BrokerConfigsChanged(scope, configs) for scope, configs in self.by_scope.items())
+        return (BrokerConfigsChanged(scope, configs) for scope, configs in self.by_scope.copy().items())
 
 
 def _alter_configs(topics: Topics, command: AlterTopicConfigs, defaults: Mapping[str, str]) -> Decided:

@@ -155,7 +155,7 @@ class UserSettingsFamily:
             self._settings.pop(event.user, None)
 
     def events(self) -> Iterator[Any]:
-        return (UserSettingsChanged(user, settings) for user, settings in self._settings.items())
+        return (UserSettingsChanged(user, settings) for user, settings in self._settings.copy().items())
 
 
 def settings_in(groups: Iterable[str], enabled: bool = True, *, super_user: bool = False) -> UserSettings:
@@ -247,9 +247,11 @@ class Credentials:
         self.version = version
         match event:
             case ScramUpserted(user, verifier):
-                self._scram.setdefault(user, {})[verifier.mechanism] = verifier
+                # A user's dictionary is replaced, because a snapshot may still read the old one.
+                self._scram[user] = self._scram.get(user, {}) | {verifier.mechanism: verifier}
                 self._scram_versions[user] = version
             case ScramDeleted(user, mechanism):
+                self._scram[user] = self._scram[user].copy()
                 del self._scram[user][mechanism]
                 self._scram_versions[user] = version
                 if not self._scram[user]:
@@ -257,9 +259,8 @@ class Credentials:
                     del self._scram_versions[user]
 
     def events(self) -> Iterator[Any]:
-        for user, credentials in self._scram.items():
-            for verifier in credentials.values():
-                yield ScramUpserted(user, verifier)
+        users = self._scram.copy().items()
+        return (ScramUpserted(user, verifier) for user, stored in users for verifier in stored.values())
 
 
 def _verifier_members(verifier: ScramVerifier) -> dict[str, Any]:
@@ -308,7 +309,7 @@ def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[A
                 check_room(image, added if new else 0)
             events.setdefault(user, []).append(event)
         except RivvenError as error:
-            results[user] = error
+            results[user] = error.with_traceback(None)  # A traceback would form a cycle.
     kept: list[Any] = []
     for user, of_user in events.items():
         if results[user] is None:

@@ -98,7 +98,7 @@ class CountingReplicas:
     def partitions_of(self, topic: str) -> list[CountingPartition]:
         return self.hosted.get(topic, (None, False, []))[2]
 
-    async def sync_with(self, image: MetadataImage) -> None:
+    async def sync_with(self, image: MetadataImage, topic_ids=None) -> None:
         self.hosted = {name: entry for name, entry in self.hosted.items() if name in image.topics}
 
     def is_internal(self, topic: str) -> bool:

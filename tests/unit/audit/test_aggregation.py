@@ -53,9 +53,7 @@ def test_no_more_of_a_name_is_kept_than_a_line_shows() -> None:
     for end in ("", "a", "b"):
         for _ in range(2):
             decisions.decided(ALICE, WRITE._replace(resource_name=name + end * 30_000), ALLOW)
-    assert all(
-        len(part) <= TEXT_CHARS_MAX for key in decisions._seen for part in key if isinstance(part, str)
-    )
+    assert all(len(kind.resource_name) <= TEXT_CHARS_MAX for kind in decisions._seen)
     (count,) = decisions.counts()
     assert (count.resource, count.details["count"]) == (f"topic:{name}", 5), "one was the first use"
 

@@ -355,3 +355,15 @@ async def test_counts_wait_for_room_instead_of_dropping_what_others_do() -> None
     await world.run()
     counts = [event for event in sink.events if event["event_type"] == "authorization"]
     assert sum(event["details"]["count"] for event in counts) + dropped == 600
+
+
+async def test_a_turn_chains_one_piece_however_often_the_trail_was_drained_directly() -> None:
+    world = await file_world()
+    await world.run()
+    scheduled = []
+    world.threads.soon = scheduled.append
+    for _ in range(10 * LINES_AT_ONCE):
+        world.trail.event(LOGIN)
+    for _ in range(5):
+        world.trail._drain()
+    assert scheduled.count(scheduled[0]) == 1

@@ -65,7 +65,8 @@ async def test_a_recreated_topic_starts_empty(plane: DataPlane) -> None:
 async def test_new_defaults_reach_topics_that_do_not_override_them(plane: DataPlane) -> None:
     plain = await plane.topic("plain")
     own = await plane.topic("own", retention_ms="7")
-    plane.replicas.reconfigure_all(topic_defaults({"log.retention.ms": 99}), [plain, own])
+    image = Image({"plain": plain, "own": own})
+    await plane.replicas.reconfigure_all(topic_defaults({"log.retention.ms": 99}), image)
     found = {one.topic_name: one.log.config.retention_ms for one in plane.replicas}
     assert found == {"plain": 99, "own": 7}
 
@@ -79,6 +80,23 @@ async def test_a_view_that_comes_late_takes_nothing_back(plane: DataPlane) -> No
     await plane.run(plane.replicas.ensure(late))
     await plane.run(plane.replicas.sync_with(Image({"t": late})))
     assert [one.log.config.retention_ms for one in plane.replicas.partitions_of("t")] == [3, 3]
+
+
+async def test_a_late_view_of_a_deleted_topic_does_not_replace_its_successor(plane: DataPlane) -> None:
+    new = View("t", version=3)
+    await plane.run(plane.replicas.ensure(new))
+    await plane.run(plane.replicas.ensure(View("t", version=1)))
+    assert [partition.topic_id for partition in plane.replicas] == [new.topic_id]
+
+
+async def test_a_commit_looks_at_its_own_topics_and_at_what_was_left_in_doubt(plane: DataPlane) -> None:
+    named, broken, other = View("named"), View("broken"), View("other")
+    image = Image({"named": named, "broken": broken, "other": other})
+    plane.files.faults.append(Fault("make_directory", path=str(broken.topic_id)))
+    await plane.run(plane.replicas.sync_with(image, [broken.topic_id]))
+    await plane.run(plane.replicas.ensure(View("deleted meanwhile")))
+    await plane.run(plane.replicas.sync_with(image, [named.topic_id]))
+    assert {partition.topic_name for partition in plane.replicas} == {"named", "broken"}
 
 
 async def test_a_topic_the_disk_cannot_hold_fails_alone(

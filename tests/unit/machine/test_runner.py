@@ -82,9 +82,8 @@ class Register:
                 self.woken += 1
 
     def snapshot(self) -> Iterable[Any]:
-        yield from (("set", value) for value in self.values)
-        if self.alarm is not None:
-            yield ("alarm", self.alarm)
+        alarms = [] if self.alarm is None else [("alarm", self.alarm)]
+        return [("set", value) for value in self.values] + alarms
 
     def encode(self, event: Any) -> JournalRecord:
         kind, value = event
@@ -394,7 +393,7 @@ async def test_a_node_that_joins_continues_from_the_index_of_the_snapshot(
     await first.submit(("set", "while loading"))
     second = await joining
     expected = (4, [("set", "while loading"), ("alarm", 7_000_000)])
-    assert await first.snapshot() == await second.snapshot() == expected
+    assert first.snapshot() == second.snapshot() == expected
 
 
 async def test_an_unreadable_entry_of_another_node_stops_the_runner(tasks: Tasks) -> None:
@@ -407,4 +406,4 @@ async def test_an_unreadable_entry_of_another_node_stops_the_runner(tasks: Tasks
         await runner.submit(("peek",))
     with pytest.raises(JournalCorrupt, match="entry 1"):
         await waiting
-    assert await runner.snapshot() == (0, [])
+    assert runner.snapshot() == (0, [])

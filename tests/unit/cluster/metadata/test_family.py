@@ -46,7 +46,7 @@ class Paints:
         self.version = version
 
     def events(self) -> Iterator[Any]:
-        return (Painted(colour) for colour in self.colours)
+        return map(Painted, list(self.colours))
 
 
 @pytest.fixture
