@@ -17,17 +17,13 @@ from typing import Any, TypeVar
 from rivven.app.storage import Storage
 from rivven.audit.events import (
     AUDIT,
-    AUTHENTICATION,
     FAILURE,
     LIFECYCLE,
-    SESSION,
     AuditEvent,
     Fact,
-    principal_text,
 )
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.reading import EventFilter, newest_events
-from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import AuditSink, Delivery, QueueLimits, SinkFailed, SinkQueue, ThreadDelivery
 from rivven.audit.tail import numbered
@@ -43,7 +39,6 @@ from rivven.config.models import Config
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
-from rivven.identity.sessions import LiveSession, Refusal, Sessions
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import Files
 from rivven.log.threads import LoopThreads, Threads
@@ -257,12 +252,6 @@ class Auditing:
     def _has_file(self) -> bool:
         return self._config.audit.file_path(self._config.data_dir) is not None
 
-    def follow(self, sessions: Sessions) -> None:
-        """Record every login and the end of every session."""
-        sessions.began = self._session_began
-        sessions.ended = self._session_ended
-        sessions.refused = self._refused
-
     def ready(self, facts: Mapping[str, Fact]) -> None:
         """Record the start, once clients can come."""
         self._announced = self._started
@@ -310,29 +299,6 @@ class Auditing:
             self._started = False
             await self.trail.close(AuditEvent(LIFECYCLE, "stop", "broker"))
 
-    def _session_began(self, session: LiveSession) -> None:
-        self.trail.event(_session_event(session, AUTHENTICATION, "login"))
-
-    def _session_ended(self, session: LiveSession) -> None:
-        self.trail.event(_session_event(session, SESSION, "end", session.closing))
-
-    def _refused(self, refusal: Refusal) -> None:
-        subject = refusal.subject
-        self.trail.event(
-            AuditEvent(
-                AUTHENTICATION,
-                "login" if subject is None else "re-authenticate",
-                f"session:{refusal.session_id}",
-                FAILURE,
-                principal_text(subject.principal) if subject is not None else "",
-                refusal.reason,
-                refusal.host,
-                refusal.listener,
-                refusal.mechanism,
-                request_id=current_request_id(),
-            )
-        )
-
 
 async def _last_number(partition: Partition) -> int | None:
     """The number of the last line in the audit topic."""
@@ -349,28 +315,6 @@ async def _last_number(partition: Partition) -> int | None:
     ]
     numbers = [line.sequence for line in found if line is not None]
     return max(numbers, default=None)
-
-
-def _session_event(session: LiveSession, event_type: str, action: str, reason: str = "") -> AuditEvent:
-    subject = session.subject
-    assert subject is not None
-    credential = session.credentials[0]
-    return AuditEvent(
-        event_type,
-        action,
-        f"session:{session.id}",
-        principal=principal_text(subject.principal),
-        reason=reason,
-        client_ip=subject.host,
-        listener=subject.listener,
-        mechanism=subject.mechanism,
-        details={
-            "credential": credential.kind,
-            "credential_id": credential.id,
-            "client_software": session.client_software,
-            "tls": subject.tls,
-        },
-    )
 
 
 def _named(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:

@@ -33,7 +33,7 @@ from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.network import Network, asks_for_certificates
 from rivven.app.secrets import decoy_key, token_key
 from rivven.app.storage import Storage
-from rivven.app.upkeep import start_checking, start_compaction, watch_stored
+from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
@@ -45,6 +45,7 @@ from rivven.http.metrics_server import MetricsServer
 from rivven.identity.admission import Admission
 from rivven.identity.oidc_service import start_oidc
 from rivven.identity.service import Authentication, load_mechanisms
+from rivven.identity.session_audit import audit_sessions
 from rivven.identity.session_rechecks import SessionsFollowMetadata
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_text import TokenHashKeys
@@ -110,7 +111,7 @@ class Broker:
         directory = self._storage.open()
         await self._storage.open_keys(self._tasks)
         await self._auditing.start()
-        self._auditing.follow(self._sessions)
+        audit_sessions(self._sessions, self._auditing.trail)
         if config.dev:
             ensure_dev_certificates(config, self._clock)
         metadata = self._metadata = make_metadata(config, self._storage, self._clock, self._tasks)
@@ -318,7 +319,7 @@ class Broker:
         self._tls.trust_changed.append(self._sessions.recheck_soon)
         self._tls.follow(self._tasks)
         self._tasks.spawn(self._auditing.keep_heads(metadata), "audit heads")
-        self._tasks.spawn(self._storage.run_retention(replicas, metadata), "retention")
+        start_retention(metadata, replicas, self._storage, self._clock, self._tasks)
         self._metrics.stalls.start()
 
     def _bind_metrics(self) -> None:

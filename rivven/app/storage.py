@@ -1,9 +1,8 @@
-"""The data directory as the broker uses it: its log directory, its keys, its metadata journal, its upkeep."""
+"""The data directory as the broker uses it: its log directory, its keys and its metadata journal."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
@@ -12,12 +11,9 @@ from uuid import UUID
 from rivven.api.encryption_rule import KeyNames
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
-from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
-from rivven.errors import RivvenError
 from rivven.keys.key_file import PrivateFiles
 from rivven.keys.secrets import Secrets
 from rivven.log.batch_opener import WorkerBatchOpener
@@ -27,7 +23,6 @@ from rivven.log.directory import PARTITIONS_NAME, LogDirectory
 from rivven.log.files import OsFiles
 from rivven.log.identity import DirectoryRefused
 from rivven.log.reserve import DiskReserve, ReservedFiles
-from rivven.log.retention import delete_expired
 from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
 from rivven.machine.journal_sealing import is_sealed
@@ -38,7 +33,6 @@ if TYPE_CHECKING:  # only an encrypted broker needs it
     from rivven.app.encryption import Encryption
     from rivven.keys.topic_keys import TopicKeys
 
-_log = logging.getLogger("rivven.log")
 
 METADATA_JOURNAL = "metadata.journal"
 
@@ -51,12 +45,6 @@ SEALED_MARK = "secrets/metadata-journal"
 OPEN_FILES_MIN, OPEN_FILES_MAX = 64, 4096
 """Few enough for the smallest limits in use (1,024), many enough that the hot partitions of a large node stay
 open; each costs about 200 bytes."""
-
-SCARCE_SECONDS = 2.0
-"""The interval of retention passes while the disk is full, in case an operator has shortened retention."""
-
-RETENTION_LOGS_PER_TURN = 32
-"""Retention checks this many logs before it yields. A check without a deletion takes about 10 µs."""
 
 
 class Storage:
@@ -174,33 +162,6 @@ class Storage:
         if self.encryption is not None:
             topics = {topic for name in removed if (topic := _topic_of(name)) is not None}
             await self.encryption.forget_removed(topics, known)
-
-    async def run_retention(self, replicas: Replicas, metadata: MetadataService) -> None:
-        """Delete expired segments and producers, partition by partition, until cancelled."""
-        broker = metadata.static_broker_values
-        interval_ms = broker["log.retention.check.interval.ms"]
-        producers_ms = broker["producer.id.expiration.check.interval.ms"]
-        assert isinstance(interval_ms, int)
-        assert isinstance(producers_ms, int)
-        while True:
-            await self._next_pass(min(interval_ms, producers_ms) / 1000)
-            for count, partition in enumerate(list(replicas)):
-                if not partition.online:
-                    continue
-                try:
-                    await delete_expired(partition.log, self._clock.now_ms())
-                except RivvenError as error:
-                    _log.error("retention of %s failed: %s", partition, error)
-                if count % RETENTION_LOGS_PER_TURN == RETENTION_LOGS_PER_TURN - 1:
-                    await asyncio.sleep(0)
-
-    async def _next_pass(self, seconds: float) -> None:
-        """Wait until retention is due. The wait is short while a full disk refuses records."""
-        end = self._clock.monotonic() + seconds
-        while (left := end - self._clock.monotonic()) > 0:
-            await asyncio.sleep(min(left, SCARCE_SECONDS))
-            if not self._opened().accepting:
-                return
 
     async def close(self) -> None:
         """Flush and leave the mark of a clean shutdown."""

@@ -1,4 +1,4 @@
-"""Starts the background work on the logs: compaction, checks, examination and metrics."""
+"""Starts the background work on the logs: retention, compaction, checks, examination and metrics."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from rivven.app.storage import Storage
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
+from rivven.cluster.retention import run_retention
 from rivven.config.storage import StorageConfig
 from rivven.core.tasks import Tasks
 from rivven.log.checking import LogChecker
@@ -19,6 +20,19 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.workers import WorkerPool
 from rivven.telemetry import Metrics
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
+
+
+def start_retention(
+    metadata: MetadataService, replicas: Replicas, storage: Storage, clock: Clock, tasks: Tasks
+) -> None:
+    """Delete expired segments and producers in the background."""
+    segments_ms = metadata.static_broker_values["log.retention.check.interval.ms"]
+    producers_ms = metadata.static_broker_values["producer.id.expiration.check.interval.ms"]
+    assert isinstance(segments_ms, int)
+    assert isinstance(producers_ms, int)
+    assert storage.directory is not None
+    seconds = min(segments_ms, producers_ms) / 1000
+    tasks.spawn(run_retention(replicas, storage.directory, clock, seconds), "retention")
 
 
 def start_compaction(

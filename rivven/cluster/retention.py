@@ -1,0 +1,34 @@
+"""The background task that deletes expired segments and producers of all partitions of this node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from rivven.clock import Clock
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.log.directory import LogDirectory
+from rivven.log.retention import delete_expired
+
+_log = logging.getLogger("rivven.log")
+
+SCARCE_SECONDS = 2.0
+"""The interval of retention passes while the disk is full, in case an operator has shortened retention."""
+
+
+async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Clock, seconds: float) -> None:
+    """Make a pass every `seconds`, until cancelled."""
+    while True:
+        end = clock.monotonic() + seconds
+        while (left := end - clock.monotonic()) > 0:
+            await asyncio.sleep(min(left, SCARCE_SECONDS))
+            if not directory.accepting:
+                break
+        async for partition in pausing(replicas):
+            try:
+                if partition.online:
+                    await delete_expired(partition.log, clock.now_ms())
+            except RivvenError as error:
+                _log.error("retention of %s failed: %s", partition, error)

@@ -1,0 +1,53 @@
+"""Records every login, every refused login and the end of every session in the audit trail."""
+
+from __future__ import annotations
+
+from rivven.audit.events import AUTHENTICATION, FAILURE, SESSION, AuditEvent, principal_text
+from rivven.audit.requests import current_request_id
+from rivven.audit.trail import AuditTrail
+from rivven.identity.sessions import LiveSession, Refusal, Sessions
+
+
+def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
+    """Record what happens to these sessions from now on."""
+    sessions.began = lambda session: trail.event(_session_event(session, AUTHENTICATION, "login"))
+    sessions.ended = lambda session: trail.event(_session_event(session, SESSION, "end", session.closing))
+    sessions.refused = lambda refusal: trail.event(_refusal_event(refusal))
+
+
+def _refusal_event(refusal: Refusal) -> AuditEvent:
+    subject = refusal.subject
+    return AuditEvent(
+        AUTHENTICATION,
+        "login" if subject is None else "re-authenticate",
+        f"session:{refusal.session_id}",
+        FAILURE,
+        principal_text(subject.principal) if subject is not None else "",
+        refusal.reason,
+        refusal.host,
+        refusal.listener,
+        refusal.mechanism,
+        request_id=current_request_id(),
+    )
+
+
+def _session_event(session: LiveSession, event_type: str, action: str, reason: str = "") -> AuditEvent:
+    subject = session.subject
+    assert subject is not None
+    credential = session.credentials[0]
+    return AuditEvent(
+        event_type,
+        action,
+        f"session:{session.id}",
+        principal=principal_text(subject.principal),
+        reason=reason,
+        client_ip=subject.host,
+        listener=subject.listener,
+        mechanism=subject.mechanism,
+        details={
+            "credential": credential.kind,
+            "credential_id": credential.id,
+            "client_software": session.client_software,
+            "tls": subject.tls,
+        },
+    )
