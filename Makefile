@@ -11,15 +11,15 @@ WORKERS ?= 4
 # files with few slow tests leave.
 PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 
-# Which tests `make test` selects. `MARKS=nightly` runs the others, and `MARKS=` all of them.
-MARKS ?= not nightly
+# Which tests `make test` selects. `MARKS=` runs all of them.
+MARKS ?= not slow and not nightly
 
 # Without bytecode every worker would compile all tests, and every command that a test starts would compile what it
 # imports. For the same reason the first `make test` collects the tests once before the workers do.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test lint check coverage bench nightly pythons dist lock format clean
+.PHONY: help run test slow lint check coverage bench nightly pythons dist lock format clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
@@ -28,10 +28,13 @@ run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and cli
 	@$(PYTHON) tools/environment.py run $(VENV)
 	@exec $(BIN)/rivven server --dev $(ARGS)
 
-test:  ## the test suite without its nightly part; ends with the list of skips
+test:  ## the test suite without its slow and nightly parts; ends with the list of skips
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	@test -d tests/conformance/__pycache__ || $(PYTEST) --collect-only $(TESTS) >/dev/null || true
 	$(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
+
+slow:  ## the tests that start many processes or run many seeds; CI runs them after `make test`
+	@$(MAKE) test MARKS="slow and not nightly"
 
 lint:  ## format, lint, types and import contracts
 	@$(PYTHON) tools/environment.py dev $(VENV)

@@ -57,8 +57,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     seen = set()
     for item in items:
         function = item.nodeid.partition("[")[0]
-        if function in seen and item.get_closest_marker("nightly_variants"):
-            item.add_marker(pytest.mark.nightly)
+        for mark in ("slow", "nightly"):
+            if function in seen and item.get_closest_marker(f"{mark}_variants"):
+                item.add_marker(mark)
         seen.add(function)
         if _DOWNLOADED & set(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.timeout(DOWNLOAD_SECONDS_MAX))  # behind a mark of the test's own

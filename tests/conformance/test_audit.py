@@ -186,6 +186,7 @@ def test_no_secret_and_no_payload_is_in_the_log(
     assert log_of(broker).stat().st_mode & 0o77 == 0
 
 
+@pytest.mark.slow
 def test_the_commands_read_what_the_broker_wrote(
     broker: ShippedBroker, admin: Client, tmp_path: Path
 ) -> None:
@@ -215,6 +216,7 @@ def test_the_commands_read_what_the_broker_wrote(
     assert report["findings"][0]["line"] == 5 and report["findings"][0]["file"] == str(forged)
 
 
+@pytest.mark.slow
 def test_a_stop_is_recorded_and_a_restart_continues_the_chain(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as own:
         own.restart()
@@ -240,6 +242,7 @@ def test_without_audit_nothing_is_written(own_directory: Path) -> None:
         assert not log_of(own).exists()
 
 
+@pytest.mark.slow
 def test_a_change_is_refused_when_a_required_output_fails_and_data_goes_on(own_directory: Path) -> None:
     output = [
         {"type": "file"},

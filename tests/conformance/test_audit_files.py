@@ -22,6 +22,8 @@ from tests.conformance.client import Client
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.trail import events, log_of, rivven_audit, wait_for
 
+pytestmark = pytest.mark.slow
+
 SMALL = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
 
 

@@ -28,9 +28,10 @@ CONNECTIONS = LIMIT - 3 * 64 - 128
 """What docs/configuration.md promises for limits.max_connections under such a limit."""
 PARTITIONS = 200
 UNFINISHED = 9
-pytestmark = pytest.mark.skipif(
-    not Path("/proc/self/fd").exists(), reason="counts descriptors in /proc (Linux)"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="counts descriptors in /proc (Linux)"),
+]
 
 
 def codes(client: Client, topic: str, partitions: int) -> Counter[int]:

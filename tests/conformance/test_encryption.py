@@ -31,6 +31,8 @@ from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import segments
 
+pytestmark = pytest.mark.slow
+
 KEYS_EXIT_CODE = 8
 FAST_COMPACTION = {"log.cleaner.backoff.ms": 100}
 COMPACTED = {

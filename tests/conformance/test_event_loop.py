@@ -10,6 +10,8 @@ import pytest
 from tests.conformance.client import Client
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 VARIABLE = "RIVVEN_EVENT_LOOP"
 DEFAULT = "uvloop" if importlib.util.find_spec("uvloop") else "asyncio"
 

@@ -16,6 +16,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.trail import events
 
+pytestmark = pytest.mark.slow
+
 ELEMENTS = 10_000
 CREATED = 3_000
 ANSWERS_BETWEEN_MIN = 20

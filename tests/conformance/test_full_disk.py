@@ -26,6 +26,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.file_systems import failing_ext4, fill, small_ext4
 from tests.shipped.trail import events, log_of, rivven_audit
 
+pytestmark = pytest.mark.slow
+
 PLAIN = "sasl_plaintext"
 MEBIBYTES = 48
 SECONDS_MAX = 30.0

@@ -27,6 +27,8 @@ from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.test_secrets import Gathered, command_lines
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 PASSPHRASE = "a passphrase, canary 8114"
 WRONG = "a wrong passphrase, canary 8115"
 

@@ -18,6 +18,8 @@ from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def extra(tmp_path_factory: pytest.TempPathFactory) -> dict[str, object]:

@@ -13,6 +13,8 @@ import pytest
 from tests.conformance.keys_commands import KeysCommand, encrypted
 from tests.shipped.broker import RIVVEN, ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 
 def init(broker: ShippedBroker, code: int = 0) -> Any:
     command = [RIVVEN, "keys", "init", "--config", broker.config_path, "-o", "json"]

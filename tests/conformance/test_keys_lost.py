@@ -18,6 +18,8 @@ from tests.conformance.keys_commands import EncryptedPlace
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.on_disk import contents
 
+pytestmark = pytest.mark.slow
+
 PLAIN = "sasl_plaintext"
 VALUE = b"a value"
 REFUSED = ErrorCode.KAFKA_STORAGE_ERROR

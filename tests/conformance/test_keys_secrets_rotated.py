@@ -12,7 +12,7 @@ from tests.conformance.test_users import challenge
 from tests.conformance.web import Web, web_of
 from tests.shipped.broker import ShippedBroker
 
-pytestmark = pytest.mark.nightly_variants
+pytestmark = [pytest.mark.slow, pytest.mark.nightly_variants]
 
 
 @pytest.fixture(params=[False, True], ids=["plain", "encrypted"])

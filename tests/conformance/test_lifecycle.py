@@ -28,6 +28,8 @@ from tests.shipped.connection import Account, Connection
 from tests.shipped.on_disk import statuses
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.slow
+
 PLAIN = "sasl_plaintext"
 FORCED = 130
 

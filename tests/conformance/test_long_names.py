@@ -14,6 +14,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.trail import events
 
+pytestmark = pytest.mark.slow
+
 NAMES = 2_000
 NAME_CHARACTERS = 32_000
 KIB_LEFT_MAX = 24 << 10

@@ -16,6 +16,8 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.dev import DevBroker
 
+pytestmark = pytest.mark.slow
+
 PLAIN = "sasl_plaintext"
 
 

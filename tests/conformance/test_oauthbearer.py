@@ -22,6 +22,8 @@ from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer, SigningKey, answer, answer_json, assemble, claims, hmac_token
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.slow
+
 MECHANISM = "OAUTHBEARER"
 REFUSAL = '{"status":"invalid_token"}'
 LISTENER = {

@@ -33,6 +33,8 @@ from tests.shipped.issuer import ScriptedIssuer, SigningKey
 from tests.shipped.pki import make_pki
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]:

@@ -24,6 +24,8 @@ from tests.conformance.client import batch
 from tests.conformance.keys_commands import EncryptedPlace
 from tests.conformance.process import LogTail, metric
 
+pytestmark = pytest.mark.slow
+
 PLAIN = "sasl_plaintext"
 VALUES = [b"one", b"two", b"three", b"four"]
 FORGED = b"nobody ever sent this"

@@ -183,6 +183,7 @@ def test_quotas_are_described_by_what_is_asked_for(admin: Client) -> None:
     assert described(admin, ("user", 0, name)) == {}
 
 
+@pytest.mark.slow
 def test_quotas_survive_a_restart_and_need_permissions(
     admin: Client, broker: ShippedBroker, plain: Connection
 ) -> None:
@@ -228,6 +229,7 @@ def test_an_address_that_connects_too_often_is_held_and_closed(
     ],
     ids=["allowlist", "listener"],
 )
+@pytest.mark.slow
 def test_other_networks_get_no_byte(own_directory: Any, extra: dict[str, Any]) -> None:
     broker = ShippedBroker(own_directory, protocols=("sasl_plaintext",), extra=extra)
     with broker, pytest.raises((Closed, ConnectionError)):

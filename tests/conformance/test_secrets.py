@@ -30,6 +30,8 @@ from tests.shipped.connection import Account, Connection
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.pki import make_pki
 
+pytestmark = pytest.mark.slow
+
 USER = "canary-user"
 PAYLOAD = b"canary-payload-2206"
 PASSWORD = "Canary-pass 71!"

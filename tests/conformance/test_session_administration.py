@@ -172,6 +172,7 @@ def test_a_revoked_certificate_is_gone_within_a_second_and_stays_out(
     admin.revoke_all("x509:revoked")
 
 
+@pytest.mark.slow
 def test_revocations_outlive_the_broker(
     api: AdminApi, broker: ShippedBroker, authority: ClientAuthority
 ) -> None:
@@ -213,6 +214,7 @@ def test_what_cannot_be_revoked(api: AdminApi, body: dict[str, str]) -> None:
     assert refused.value.kind is FailureKind.INVALID
 
 
+@pytest.mark.slow
 def test_the_commands(
     command: Command, broker: ShippedBroker, user: Account, authority: ClientAuthority
 ) -> None:

@@ -6,12 +6,16 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from rivven.log.examiner import EXAMINATION_NAME, load_examination
 from rivven.log.files import OsFiles
 from rivven.records.batch import iterate_batches, patch_max_timestamp, seal_batch
 from tests.conformance.client import Client, batch, now_ms
 from tests.conformance.process import LogTail, metric
 from tests.shipped.broker import RIVVEN, ShippedBroker
+
+pytestmark = pytest.mark.slow
 
 PLAIN = "sasl_plaintext"
 DAY_MS = 86_400_000

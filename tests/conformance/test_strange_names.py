@@ -22,6 +22,8 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.trail import log_of
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = {"connection.failed.authentication.delay.ms": 1}
 STRANGE = "\n=1+41\x1b[31m\x9b2J\u202egnp.exe  result=allowed"
 

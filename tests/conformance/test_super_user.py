@@ -15,6 +15,8 @@ from rivven.types import Operation, PatternType, Permission, ResourceType
 from tests.conformance.client import Client, batch, fresh
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 EVERY_RULE = m.DescribeAclsRequest(
     resource_type_filter=ResourceType.ANY,
     pattern_type_filter=PatternType.ANY,

@@ -17,6 +17,8 @@ import pytest
 from tests.conformance.process import LogTail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 START_SECONDS_MAX = 60.0
 
 

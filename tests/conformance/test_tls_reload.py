@@ -205,6 +205,7 @@ def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
 
 
 @pytest.mark.parametrize("what", ["another key", "half", "ended"])
+@pytest.mark.slow
 def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what: str) -> None:
     leaf = world.show(world.root.issue())
     world.wait_shown(leaf)

@@ -8,6 +8,8 @@ import ssl
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.conformance.client import Client
 from tests.conformance.live import is_refused
 from tests.conformance.process import LogTail
@@ -15,6 +17,8 @@ from tests.conformance.tls_peers import served_by
 from tests.shipped.authority import Authority, rsa_key
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
+
+pytestmark = pytest.mark.slow
 
 CIPHERS_OF_1_2 = "ECDHE+AESGCM:ECDHE+CHACHA20"
 OTHER_CIPHERS_OF_1_2 = (

@@ -27,6 +27,8 @@ from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.slow
+
 SCRAM = ["SCRAM-SHA-256", "SCRAM-SHA-512"]
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 LISTENERS = [

@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from rivven.http.admin.manual import admin_page
 from tests.conformance.web import Web
 from tests.dev.stranger import Stranger
 from tests.shipped.connection import Account
+
+pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -11,6 +11,8 @@ from tests.dev.configured import ROOT, ConfiguredServer
 from tests.shipped.broker import RIVVEN
 from tests.shipped.dev import has_ipv6_loopback
 
+pytestmark = pytest.mark.slow
+
 FILES = ("config/rivven.yaml", "config/production.yaml", "config/development.yaml")
 
 

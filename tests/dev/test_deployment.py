@@ -87,6 +87,7 @@ def test_services_and_policy_are_about_the_broker_alone(rendered: list[dict[str,
         assert service["spec"]["selector"].items() <= labels.items()
 
 
+@pytest.mark.slow
 def test_the_configuration_of_the_pod_serves_and_its_probes_tell_the_truth(
     rendered: list[dict[str, Any]], tmp_path: Path
 ) -> None:

@@ -20,6 +20,8 @@ from tests.dev.stranger import Stranger
 from tests.shipped.dev import DevBroker, has_ipv6_loopback
 from tests.shipped.on_disk import holding, statuses
 
+pytestmark = pytest.mark.slow
+
 CERTIFICATE_DAYS_MAX = 397  # what clients accept from public authorities; ours keeps to it
 
 

@@ -21,6 +21,8 @@ from tests.interop.programs import JavaPrograms, NodePrograms
 from tests.shipped.dev import DevBroker
 from tests.shipped.on_disk import holding
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGES = ("README.md", "docs/first-clients.md", "docs/install.md", "docs/tour.md")
 TEXT = "\n".join((ROOT / page).read_text() for page in PAGES)

@@ -15,7 +15,7 @@ from tests.dev.stranger import Stranger
 from tests.shipped.broker import RIVVEN
 from tests.shipped.dev import DevBroker
 
-pytestmark = pytest.mark.nightly_variants
+pytestmark = [pytest.mark.slow, pytest.mark.nightly_variants]
 
 ROOT = Path(__file__).parents[2]
 CONFIG, ADDRESS, DATA_DIRECTORY, NO_CREDENTIALS, STORAGE = 3, 4, 5, 6, 7

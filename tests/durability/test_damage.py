@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 
-pytestmark = pytest.mark.durability
+pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
 COUNT = 400
 ROLLING = {"segment.bytes": "1024", "min.insync.replicas": "1"}

@@ -27,7 +27,7 @@ from tests.conformance.web import Web, web_of
 from tests.interop.reference import SLICE_SECONDS, Reference
 from tests.shipped.broker import ShippedBroker
 
-pytestmark = pytest.mark.durability
+pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
 RUNS = int(os.environ.get("RIVVEN_KILL_RUNS", "1"))
 RECORDS = 50

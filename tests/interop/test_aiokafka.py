@@ -120,6 +120,7 @@ async def test_offsets_by_time(user: Connection, topic: str) -> None:
         assert await consumer.end_offsets([partition]) == {partition: 10}
 
 
+@pytest.mark.slow
 async def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")

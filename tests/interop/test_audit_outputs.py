@@ -21,7 +21,7 @@ from tests.shipped.connection import Connection
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.trail import assert_chained, events, log_of, rivven_audit
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT_SECONDS_MAX = 20.0
 MODULES = (

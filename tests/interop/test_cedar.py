@@ -24,7 +24,7 @@ from rivven.audit.events import timestamp
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT = 15.0
 LIVE_SECONDS_MAX = 1.0  # a policy change is live within a second

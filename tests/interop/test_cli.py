@@ -28,6 +28,8 @@ from tests.conformance.client import Client
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.slow
+
 COMMAND_SECONDS_MAX = 60
 LONG = "two " * 100  # librdkafka leaves batches alone that compression would not make smaller
 

@@ -13,6 +13,8 @@ from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.slow
+
 
 def bench(connection: Connection, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     file = connection.librdkafka_file(directory / "client.properties")

@@ -8,11 +8,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.connection import Connection
 from tests.shipped.ports import free_port
+
+pytestmark = pytest.mark.slow
 
 
 def doctor(connection: Connection, tmp_path: Path, *options: str) -> tuple[int, dict[str, dict[str, Any]]]:

@@ -14,6 +14,8 @@ from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.slow
+
 
 class Cli:
     """The command with the client file of one user."""

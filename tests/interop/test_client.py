@@ -36,6 +36,8 @@ from rivven_keys.keyring_file import keyring_at
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def broker():

@@ -19,6 +19,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.slow
+
 RULES = ["RULE:^CN=([^,]*),O=Shop$/$1@shop/L", "DEFAULT"]
 
 

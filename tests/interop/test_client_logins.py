@@ -21,6 +21,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer, SigningKey
 from tests.shipped.pki import make_pki
 
+pytestmark = pytest.mark.slow
+
 MECHANISMS = ["SCRAM-SHA-256", "PLAIN", "OAUTHBEARER"]
 
 

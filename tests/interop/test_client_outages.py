@@ -12,6 +12,8 @@ from rivven_client import TEXT, TLS, ClientFailed, OutcomeUnknown, ResilientClie
 from tests.shipped.bad_network import BadNetwork
 from tests.shipped.broker import ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 WRITERS, RECORDS = 10, 200
 KILLS = 3
 IMPATIENT = {"socket.timeout.ms": 1500, "socket.connection.setup.timeout.ms": 1500}

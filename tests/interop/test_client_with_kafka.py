@@ -10,6 +10,8 @@ from rivven_client import TEXT, Admin, Consumer, Producer, Unavailable, sync
 from tests.interop.programs import JavaPrograms
 from tests.shipped.apache_kafka import ApacheKafka
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def login(java: JavaPrograms, tmp_path_factory: pytest.TempPathFactory):

@@ -164,6 +164,7 @@ def test_read_committed_reads_everything(user: Connection, topic: str) -> None:
     consumer.close()
 
 
+@pytest.mark.slow
 def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")

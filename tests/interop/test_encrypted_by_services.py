@@ -22,6 +22,8 @@ from tests.shipped.openbao import KEY, OpenBao, openbao_program
 from tests.shipped.relay import Relay
 from tests.shipped.transit import DENIED, ROOT_TOKEN, TransitServer
 
+pytestmark = pytest.mark.slow
+
 KEYS_EXIT_CODE = 8
 WAIT_SECONDS_MAX = 30.0
 PROVIDER_SECONDS = 25  # how long a start waits for its provider; well above a start on a busy machine

@@ -12,6 +12,8 @@ import pytest
 from rivven.testing import Broker
 from tests.architecture.source import ROOT
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = ROOT / "examples"
 
 

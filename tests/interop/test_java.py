@@ -15,7 +15,7 @@ from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
-pytestmark = pytest.mark.nightly_variants
+pytestmark = [pytest.mark.slow, pytest.mark.nightly_variants]
 
 PARTITIONS = 6
 

@@ -28,6 +28,8 @@ from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer
 from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.relay import Relay
 
+pytestmark = pytest.mark.slow
+
 MANUAL = Path(__file__).parents[2] / "docs" / "payloads.md"
 MARKER = "marker of a payload 7731"
 RECORD = f'{{"id": 7, "name": "{MARKER}"}}'

@@ -20,6 +20,8 @@ from confluent_kafka import Producer
 from tests.interop.reference import Reference
 from tests.shipped.broker import ShippedBroker
 
+pytestmark = pytest.mark.slow
+
 LIFETIME_MS = 2_000
 SECONDS = float(os.environ.get("RIVVEN_REAUTH_SECONDS", "10"))
 """How long aiokafka produces; a minute in `make nightly`."""

@@ -27,7 +27,7 @@ from tests.conformance.web import web_of
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT = 15.0
 LIVE_SECONDS_MAX = 1.0  # a change of the roles file is live within a second

@@ -28,7 +28,7 @@ from confluent_kafka.admin import (
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 WAIT = 15.0
 WRITER = Account("writer", "Str0ng-password")

@@ -19,6 +19,8 @@ from rivven.testing import Broker, BrokerFailed, server
 from rivven.testing.plugin import MARK
 from tests.architecture.source import ROOT
 
+pytestmark = pytest.mark.slow
+
 PROJECT = """
 import asyncio
 import os

@@ -160,6 +160,7 @@ def test_kafka_python_consumes_in_a_session_that_has_errors(broker: Broker) -> N
     consumer.close()
 
 
+@pytest.mark.slow
 def test_java_gets_over_errors(java: JavaPrograms, broker: Broker, tmp_path: Path) -> None:
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in broker.settings_for("java").items()))
@@ -330,6 +331,7 @@ def test_what_there_is_not_is_refused_with_the_nearest(broker: Broker) -> None:
     assert produced(broker) is None
 
 
+@pytest.mark.slow
 def test_a_certificate_ends() -> None:
     with Broker(topics=["t"], tls=True) as broker:
         reasons: list[str] = []

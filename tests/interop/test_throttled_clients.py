@@ -18,7 +18,7 @@ from tests.conformance.test_quotas import set_quotas
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
 RATE = 60_000
 """Bytes a second, of a user who sends four times as many."""

@@ -32,6 +32,8 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.slow
+
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"]
 HOUR_MS = 3_600_000
 DELEGATION_TOKENS = "org.apache.kafka.tools.DelegationTokenCommand"

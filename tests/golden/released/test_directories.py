@@ -20,6 +20,8 @@ from tests.conformance.encrypted import encryption
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker, unpack
 from tests.shipped.connection import Account, Connection
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 PASSWORD = "Released-1234!"
 FIRST_MS = 1_790_000_000_000

@@ -9,6 +9,7 @@ from importlib import import_module
 from pathlib import Path
 
 import click
+import pytest
 import yaml
 
 from rivven.config.documentation import configuration_page
@@ -65,6 +66,7 @@ def test_names_that_programs_import() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_routes_of_the_admin_api(tmp_path: Path) -> None:
     with ShippedBroker(tmp_path / "broker") as broker:
         document = web_of(broker).get("/openapi.json").json

@@ -67,6 +67,7 @@ def _mutated(rng: random.Random, raw: bytes) -> bytes:
     return bytes(out)
 
 
+@pytest.mark.slow
 def test_mutated_messages(layout: Layout, fill: Callable[[random.Random, Layout], Any]) -> None:
     key = layout.message.__api_key__  # type: ignore[attr-defined]
     request = issubclass(layout.message, m.Request)

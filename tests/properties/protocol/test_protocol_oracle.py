@@ -76,6 +76,7 @@ def _oracle_instance(value: Struct, cls: Any) -> Any:
     return cls(**values)
 
 
+@pytest.mark.slow
 def test_the_version_has_the_same_fields(layout: Layout) -> None:
     def compare(ours: type[Struct], theirs: Any) -> None:
         hints = typing.get_type_hints(theirs)
@@ -96,6 +97,7 @@ def _struct_in(annotation: Any) -> Any:
     return _struct_in(arguments[0]) if arguments else annotation
 
 
+@pytest.mark.slow
 def test_bytes_and_values_agree(layout: Layout, fill: Any) -> None:
     cls = _oracle_class(layout)
     read, write = kio_serial.entity_reader(cls), kio_serial.entity_writer(cls)

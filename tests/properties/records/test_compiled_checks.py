@@ -74,6 +74,7 @@ rules = st.builds(
 
 @settings(max_examples=500)
 @given(contents, changes, st.integers(-1, 1), times | numbers, rules)
+@pytest.mark.slow
 def test_damaged_records(
     records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, bytes | None]]]],
     what: list[tuple[int, str, int]],

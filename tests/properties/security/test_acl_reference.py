@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -100,6 +101,7 @@ def reference(
         max_size=12,
     ),
 )
+@pytest.mark.slow
 def test_every_answer_is_the_naive_one(
     stored: list[AclBinding],
     everyone: bool,

@@ -160,6 +160,7 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_PER_TEST))
+@pytest.mark.slow_variants
 def test_damage_is_named_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS))]
     assert any(refused for refused, _ in outcomes) and any(served for _, served in outcomes)

@@ -66,6 +66,7 @@ def simulate(seed: int) -> World:
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_PER_TEST))
+@pytest.mark.slow_variants
 def test_nothing_acknowledged_is_lost(first: int) -> None:
     crashes = 0
     for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS)):

@@ -86,6 +86,7 @@ def test_strict_peers_take_a_certificate_for_what_it_is_for(server: str, client:
 
 
 @pytest.mark.parametrize("kind", pki.KEY_KINDS)
+@pytest.mark.slow
 def test_every_kind_of_key(kind: str, tmp_path: Path) -> None:
     """A second verifier, which reads RFC 5280 and the CA/Browser Forum's rules as browsers do."""
     signer = authority(kind)

@@ -67,6 +67,7 @@ def test_what_the_engine_would_not_read_again_is_refused_too() -> None:
         answer("(true || true && 1 == 1 && " * 45 + "true" + ")" * 45)
 
 
+@pytest.mark.slow
 def test_five_thousand_alternatives() -> None:
     others = " || ".join(f'context.client_id == "{number}"' for number in range(5000))
     assert answer(others) is Verdict.NO_OPINION
@@ -74,6 +75,7 @@ def test_five_thousand_alternatives() -> None:
 
 
 @pytest.mark.parametrize("members", [10, 500])
+@pytest.mark.slow
 def test_long_chains_are_taken_and_mean_the_same(members: int) -> None:
     other, mine = 'context.client_id == "b"', 'context.client_id == "a"'
     assert answer(" || ".join([other] * members)) is Verdict.NO_OPINION
