@@ -117,7 +117,7 @@ def describe_quotas(_version: int, names: Names) -> Any:
 
 def check_described_quotas(answer: Any, _version: int, _names: Names) -> None:
     assert (answer.error_code, answer.error_message) == (0, None)
-    assert all([one.entity_type for one in entry.entity] == ["user"] for entry in answer.entries)
+    assert all([item.entity_type for item in entry.entity] == ["user"] for entry in answer.entries)
 
 
 def alter_quotas(_version: int, names: Names) -> Any:

@@ -39,9 +39,9 @@ def error_codes(value: Any) -> Iterator[int]:
     for name, inner in _fields(value):
         if name == "error_code":
             yield int(inner)
-        for one in inner if isinstance(inner, list) else [inner]:
-            if hasattr(type(one), "__slots__") and not isinstance(one, str | bytes | int | UUID):
-                yield from error_codes(one)
+        for item in inner if isinstance(inner, list) else [inner]:
+            if hasattr(type(item), "__slots__") and not isinstance(item, str | bytes | int | UUID):
+                yield from error_codes(item)
 
 
 def _fields(value: Any) -> list[tuple[str, Any]]:

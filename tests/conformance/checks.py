@@ -140,7 +140,9 @@ def first_missing(key: ApiKey, held: list[Grant]) -> E | None:
     alternatives, codes = CHECKS[key]
     answers = []
     for needed in alternatives:
-        lacking = [index for index, one in enumerate(needed) if not any(implies(have, one) for have in held)]
+        lacking = [
+            index for index, item in enumerate(needed) if not any(implies(have, item) for have in held)
+        ]
         if not lacking:
             return None
         answers.append(codes[min(lacking[0], len(codes) - 1)])

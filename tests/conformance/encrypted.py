@@ -80,7 +80,7 @@ class EncryptedUse:
         future.result(SECONDS_MAX)
         made = scram.derive_verifier(scram.ScramMechanism.SCRAM_SHA_256, PASSWORD.decode(), SALT, 4096)
         raw = [made.stored_key, made.server_key]
-        return [*raw, *(base64.b64encode(one) for one in raw)]
+        return [*raw, *(base64.b64encode(item) for item in raw)]
 
     def produce(self, topic: str, count: int, value: str = MARKERS["value"], **more: object) -> None:
         """Idempotent, acknowledged by all; raises KafkaException for the first that fails."""
@@ -121,7 +121,7 @@ class EncryptedUse:
                 positions[message.partition()] = message.offset() + 1
             if positions:
                 text = MARKERS["offset-metadata"]
-                offsets = [TopicPartition(topic, one, at, text) for one, at in positions.items()]
+                offsets = [TopicPartition(topic, item, at, text) for item, at in positions.items()]
                 consumer.commit(offsets=offsets, asynchronous=False)
         finally:
             consumer.close()
@@ -161,7 +161,7 @@ class EncryptedUse:
 
 def marked_files(directories: Iterable[Path], markers: Iterable[str | bytes]) -> dict[str, set[str]]:
     """Which files hold which marker; names of files count as content too."""
-    wanted = {one if isinstance(one, bytes) else one.encode() for one in markers}
+    wanted = {marker if isinstance(marker, bytes) else marker.encode() for marker in markers}
     found: dict[str, set[str]] = {}
     for directory in directories:
         for path, content in contents(directory):

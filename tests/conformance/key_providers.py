@@ -131,13 +131,13 @@ class Conformance:
         provider = subject.provider
         ids = [provider.current_id(""), provider.rotate(""), provider.rotate("")]
         described = provider.describe("")
-        assert [one.key_id for one in described][-3:] == ids
-        assert [one.key_id for one in described if one.current] == [ids[-1]]
-        assert {one.state for one in described[-3:]} == {"enabled"}
-        assert {provider.state(one.key_id) for one in described[-3:]} == {"enabled"}
+        assert [item.key_id for item in described][-3:] == ids
+        assert [item.key_id for item in described if item.current] == [ids[-1]]
+        assert {item.state for item in described[-3:]} == {"enabled"}
+        assert {provider.state(item.key_id) for item in described[-3:]} == {"enabled"}
         now_ms = time.time_ns() // 1_000_000
-        for one in described:
-            assert one.created_ms is None or abs(now_ms - one.created_ms) < 86_400_000
+        for item in described:
+            assert item.created_ms is None or abs(now_ms - item.created_ms) < 86_400_000
 
     def test_a_destroyed_key_opens_nothing_and_the_others_do(self, subject: Subject) -> None:
         provider = subject.provider
@@ -154,7 +154,7 @@ class Conformance:
             subject.refused(KeyProviderError, lambda: provider.unwrap(old, CONTEXT))
         assert provider.unwrap(new, CONTEXT) == PLAIN
         assert provider.destroy(old_id) == destruction, "asking again tells the same"
-        states = {one.key_id: one.state for one in provider.describe("")}
+        states = {item.key_id: item.state for item in provider.describe("")}
         gone = "destroyed" if destruction.complete else "pending-destruction"
         assert states.get(old_id, "destroyed") == gone
         assert provider.state(old_id) == gone
@@ -203,7 +203,7 @@ class Conformance:
             self.test_an_outage_is_told_from_a_refusal_and_ends,
         ):
             check(subject)
-        described = [repr(one) for one in provider.describe("")]
+        described = [repr(item) for item in provider.describe("")]
         outputs = {"errors": "\n".join(subject.said), "log": caplog.text, "described": "\n".join(described)}
         assert len(subject.said) > 20
         assert not leaks([PLAIN, *subject.secrets], outputs)

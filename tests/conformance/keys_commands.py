@@ -67,7 +67,7 @@ class KeysCommand:
     def topic(self, name: str) -> dict[str, Any]:
         """What is known of one topic."""
         listed = self.web.get("/v1/keys/topics?limit=1000").json["items"]
-        [found] = [one for one in listed if one["topic"] == name]
+        [found] = [item for item in listed if item["topic"] == name]
         return dict(found)
 
     def keks(self) -> list[dict[str, Any]]:
@@ -76,7 +76,7 @@ class KeysCommand:
 
     def current_kek(self) -> str:
         """The KEK that wraps new keys."""
-        [found] = [one["key_id"] for one in self.keks() if one["current"] and not one["name"]]
+        [found] = [kek["key_id"] for kek in self.keks() if kek["current"] and not kek["name"]]
         return str(found)
 
 

@@ -178,9 +178,9 @@ def test_metrics_are_those_of_the_loopback_listener(web: Web, broker: ShippedBro
 def test_the_facts_are_those_of_this_broker(web: Web, broker: ShippedBroker) -> None:
     cluster = web.get("/v1/cluster").json
     assert (cluster["cluster_id"], cluster["node_id"]) == (broker.ready["cluster_id"], 1)
-    listeners = {one["name"]: one for one in web.get("/v1/listeners").json["items"]}
-    assert {name: one["address"] for name, one in listeners.items()} == broker.ready["listeners"]
-    certificates = {one["key"]: one for one in web.get("/v1/tls/certificates").json["items"]}
+    listeners = {item["name"]: item for item in web.get("/v1/listeners").json["items"]}
+    assert {name: listener["address"] for name, listener in listeners.items()} == broker.ready["listeners"]
+    certificates = {item["key"]: item for item in web.get("/v1/tls/certificates").json["items"]}
     der = ssl.PEM_cert_to_DER_cert(broker.pki.certificate.read_text())
     assert certificates["admin.tls"]["sha256"] == hashlib.sha256(der).hexdigest()
     assert certificates["admin.tls"]["not_after"].endswith("Z")

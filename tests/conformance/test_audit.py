@@ -143,7 +143,7 @@ def test_changes_over_http_are_recorded_as_well(
     web = web_of(broker)
     with Client(plain.as_user(user)):
         (session,) = [
-            one for one in web.get("/v1/sessions").json["items"] if one["principal"] == f"User:{user.user}"
+            item for item in web.get("/v1/sessions").json["items"] if item["principal"] == f"User:{user.user}"
         ]
         assert web.ask("DELETE", f"/v1/sessions/{session['id']}").status == 204
     mine = [e for e in events(broker) if e["event_type"] == "session_change"]

@@ -76,24 +76,24 @@ def test_allowed_uses_are_counted_by_the_minute_and_every_one_is_in_a_count(own_
                     client.produced(topic, b"x")
         assert broker.stop() == 0, "a stop ends the minute"
         uses = [
-            one["details"]
-            for one in events(broker)
-            if (one["principal"], one["action"], one["resource"])
+            event["details"]
+            for event in events(broker)
+            if (event["principal"], event["action"], event["resource"])
             == (f"user:{account.user}", "produce", f"topic:{topic}")
         ]
-    assert [(one["first_use"], one["count"]) for one in uses] == [(True, 1), (False, 19)]
-    assert all(one["client_id"] == "wire" and one["engine"] == "acl" and one["rule"] for one in uses)
+    assert [(use["first_use"], use["count"]) for use in uses] == [(True, 1), (False, 19)]
+    assert all(use["client_id"] == "wire" and use["engine"] == "acl" and use["rule"] for use in uses)
 
 
 def test_every_use_of_super_user_rights_is_recorded_with_the_key_that_gave_them(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"allowed": "each"}}) as broker:
         load(broker, 3)
         produced = wait_for(
-            broker, lambda one: one["action"] == "produce", 3
+            broker, lambda item: item["action"] == "produce", 3
         )  # what was allowed is not waited for
-        used = [one for one in events(broker) if one["event_type"] == "authorization"]
+        used = [event for event in events(broker) if event["event_type"] == "authorization"]
     assert len(produced) == 3
-    assert {one["details"]["rule"] for one in used} == {"authorization.super_users"}
+    assert {item["details"]["rule"] for item in used} == {"authorization.super_users"}
 
 
 @pytest.mark.durability
@@ -112,7 +112,7 @@ def test_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
             broker.kill()
             busy.join()
             report = found_by_verify(broker)
-            reasons = {one["reason"] for one in report["findings"]}
+            reasons = {finding["reason"] for finding in report["findings"]}
             assert reasons <= {"the line is not finished: a crash, or the end was cut off"}
             first_sequence = report["first_sequence"]
             broker.start()
@@ -125,8 +125,8 @@ def test_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
     assert len(rotated(broker)) <= 4, (
         "removed files stay only while the record of their removal is on its way"
     )
-    removals = [one for one in events_of_all(broker) if one["action"] == "retention"]
-    assert removals and all(one["signature"] for one in removals)
+    removals = [item for item in events_of_all(broker) if item["action"] == "retention"]
+    assert removals and all(removal["signature"] for removal in removals)
 
 
 def found_by_verify(broker: ShippedBroker) -> dict[str, Any]:
@@ -167,7 +167,7 @@ def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Pat
     forged = chain.append(AuditEvent("audit", "retention", "file:audit.log", details=details), 0).data
     with log_of(broker).open("ab") as file:
         file.write(forged + b"\n")
-    reasons = [one["reason"] for one in report_of(directory, code=7)["findings"]]
+    reasons = [finding["reason"] for finding in report_of(directory, code=7)["findings"]]
     assert "the record of a removal is not signed" in reasons
     assert any("no record says that they were removed" in reason for reason in reasons)
 
@@ -222,8 +222,8 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
         asked = [*command, "search", "--remote", "--resource", f"topic:{topic}", "--type", "topic_*"]
         done = subprocess.run([*asked, "-o", "json"], capture_output=True, text=True, timeout=60, check=True)
         found = [json.loads(line) for line in done.stdout.splitlines()]
-        assert [one["result"] for one in found] == ["intent", "success"]
-        assert found == [one for one in events(broker) if one in found], "as they are in the file"
+        assert [item["result"] for item in found] == ["intent", "success"]
+        assert found == [event for event in events(broker) if event in found], "as they are in the file"
         follow = [*command, "tail", "--remote", "--follow", "--type", "topic_create", "-o", "json"]
         with subprocess.Popen(follow, stdout=subprocess.PIPE, text=True, bufsize=1) as follower:
             assert follower.stdout is not None
@@ -233,7 +233,7 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
             then = [json.loads(follower.stdout.readline()) for _ in range(6)]
             follower.terminate()
         assert first == found
-        assert [one["resource"] for one in then] == [f"topic:{name}" for name in made for _ in range(2)]
+        assert [item["resource"] for item in then] == [f"topic:{name}" for name in made for _ in range(2)]
         for wrong, reason in (
             ([*command, "search", "--remote", log_of(broker)], "FILES are read without it"),
             ([*command, "tail", own_directory / "nowhere"], "does not exist"),

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.nightly_variants
 def written_anew(lines: list[bytes], *, drop: str) -> bytes:
     """The events without those of the action `drop`, numbered and chained from the beginning."""
     previous, made = GENESIS, []
-    for number, fields in enumerate(one for one in map(json.loads, lines) if one["action"] != drop):
+    for number, fields in enumerate(item for item in map(json.loads, lines) if item["action"] != drop):
         fields |= {"sequence": number, "previous": previous}
         fields.pop("signature", None)
         line = json.dumps(fields, separators=(",", ":")).encode()
@@ -43,6 +43,6 @@ def test_a_short_log_without_any_signature_is_found_without_a_head(
         lines = [line.replace(topic.encode(), b"another-topic") for line in lines]
     log.write_bytes(written_anew(lines, drop="checkpoint"))
     report = json.loads(rivven_audit("verify", log.parent, "-o", "json", code=7))
-    assert [(one["line"], one["reason"]) for one in report["findings"]] == [(0, NOTHING_SIGNED)]
+    assert [(finding["line"], finding["reason"]) for finding in report["findings"]] == [(0, NOTHING_SIGNED)]
     with broker:  # the next start knows how far the log went
         assert "the audit log ends before line" in broker.logged()

@@ -68,7 +68,10 @@ def told(broker: ShippedBroker, before: int, event_type: str) -> list[Event]:
 
 def outcome(told: list[Event], resource: str) -> dict[str, Any]:
     """The facts of an intent that is followed by its success."""
-    assert [(one["resource"], one["result"]) for one in told] == [(resource, "intent"), (resource, "success")]
+    assert [(item["resource"], item["result"]) for item in told] == [
+        (resource, "intent"),
+        (resource, "success"),
+    ]
     return dict(told[0]["details"])
 
 
@@ -138,7 +141,7 @@ def test_tokens_of_kafkas_apis_which_name_them_by_their_secret(
         before = len(events(broker))
         unknown = m.ExpireDelegationTokenRequest(hmac=b"s" * 32, expiry_time_period_ms=-1)
         assert client.call(ApiKey.EXPIRE_DELEGATION_TOKEN, 2, unknown).error_code != 0
-        assert {one["resource"] for one in told(broker, before, "token_change")} == {
+        assert {item["resource"] for item in told(broker, before, "token_change")} == {
             "delegation-token:unknown"
         }
     assert base64.b64encode(token.hmac).decode() not in (broker.data / "audit" / "audit.log").read_text()

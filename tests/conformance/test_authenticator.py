@@ -99,11 +99,11 @@ class Mechanism:
 MECHANISMS = [
     Mechanism("PLAIN", PlainClient, 1),
     *(
-        Mechanism(one.value, lambda user, password, one=one: ScramClient(one, user, password), 2)  # type: ignore[misc]
-        for one in ScramMechanism
+        Mechanism(item.value, lambda user, password, item=item: ScramClient(item, user, password), 2)  # type: ignore[misc]
+        for item in ScramMechanism
     ),
 ]
-every = pytest.mark.parametrize("mechanism", MECHANISMS, ids=lambda one: one.name)
+every = pytest.mark.parametrize("mechanism", MECHANISMS, ids=lambda item: item.name)
 
 
 def converse(authenticator: Awaited, client: ScramClient | PlainClient) -> list[Step]:
@@ -116,7 +116,7 @@ def converse(authenticator: Awaited, client: ScramClient | PlainClient) -> list[
 
 def test_every_built_in_mechanism_is_tested_here() -> None:
     tested_alone = {"OAUTHBEARER"}  # its client has no password: unit/identity/test_oauthbearer.py
-    assert {one.name for one in MECHANISMS} == set(AUTHENTICATORS.names()) - tested_alone
+    assert {mechanism.name for mechanism in MECHANISMS} == set(AUTHENTICATORS.names()) - tested_alone
 
 
 @every
@@ -149,7 +149,7 @@ def test_the_end_is_the_end(mechanism: Mechanism) -> None:
 
 
 @pytest.mark.parametrize(
-    "mechanism", [one for one in MECHANISMS if one.tokens > 1], ids=lambda one: one.name
+    "mechanism", [mechanism for mechanism in MECHANISMS if mechanism.tokens > 1], ids=lambda item: item.name
 )  # a password in the clear can be said again: TLS has to hide it
 def test_tokens_of_one_conversation_are_worth_nothing_in_another(mechanism: Mechanism) -> None:
     sent: list[bytes] = []
@@ -162,7 +162,7 @@ def test_tokens_of_one_conversation_are_worth_nothing_in_another(mechanism: Mech
         token = step.token
     assert isinstance(step, Authenticated)
     replay = mechanism.begin()
-    assert not any(isinstance(replay.step(one, 0), Authenticated) for one in sent)
+    assert not any(isinstance(replay.step(item, 0), Authenticated) for item in sent)
 
 
 @every

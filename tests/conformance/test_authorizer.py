@@ -93,7 +93,7 @@ def test_one_decision_per_action_in_order_and_the_same_each_time(
     authorizer = make()
     together = authorizer.authorize(subject, questions)
     assert len(together) == len(questions)
-    assert together == [authorizer.authorize(subject, [one])[0] for one in questions]
+    assert together == [authorizer.authorize(subject, [question])[0] for question in questions]
     assert together[::-1] == authorizer.authorize(subject, questions[::-1])
     assert together == make().authorize(subject, questions), "a fresh one decides alike"
 

@@ -57,9 +57,9 @@ def seen(client: Client, *owners: str) -> dict[str, Any]:
     """What a client sees: of everybody, or of the owners named."""
     named = [
         m.DescribeDelegationTokenRequest.DescribeDelegationTokenOwner(
-            principal_type="User", principal_name=one
+            principal_type="User", principal_name=owner
         )
-        for one in owners
+        for owner in owners
     ]
     request = m.DescribeDelegationTokenRequest(owners=named or None)
     answer = client.call(ApiKey.DESCRIBE_DELEGATION_TOKEN, 3, request)

@@ -194,7 +194,7 @@ PAIRS: list[list[Grant]] = [
     [G_DELETE, T_READ],
     [G_DELETE, T_DESCRIBE],
 ]
-HELD: list[list[Grant]] = [[one] for one in SINGLE_GRANTS] + PAIRS
+HELD: list[list[Grant]] = [[grant] for grant in SINGLE_GRANTS] + PAIRS
 
 
 def _label(held: list[Grant]) -> str:

@@ -264,7 +264,7 @@ def keys_of(broker: ShippedBroker) -> list[bytes]:
         for topic in store.topics()[0].values()
     ]
     store.close()
-    found = [metadata_key.journal_key(), metadata_key.secrets_key(), *(one for one in kept if one)]
+    found = [metadata_key.journal_key(), metadata_key.secrets_key(), *(item for item in kept if item)]
     return found + [ring[-32:] for ring in rings]
 
 

@@ -123,8 +123,8 @@ def test_more_requests_than_may_be_in_flight_are_all_answered(admin: Client) -> 
         admin.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"%d" % index))) for index in range(500)
     ]
     offsets = [
-        admin.receive(ApiKey.PRODUCE, 9, one).responses[0].partition_responses[0].base_offset
-        for one in correlations
+        admin.receive(ApiKey.PRODUCE, 9, correlation).responses[0].partition_responses[0].base_offset
+        for correlation in correlations
     ]
     assert offsets == list(range(500))
 

@@ -191,7 +191,7 @@ def test_audit_lines_reach_a_topic_too(own_directory: Path) -> None:
             produce_until_full(client, full)
         assert client.delete_topic(topic) == E.NONE, broker.tail()
         lines = [json.loads(value or b"") for value in client.values(AUDIT_TOPIC)]
-        assert [one["result"] for one in lines if one["event_type"] == "topic_delete"] == [
+        assert [line["result"] for line in lines if line["event_type"] == "topic_delete"] == [
             "intent",
             "success",
         ]

@@ -65,7 +65,7 @@ class TestRotation:
         assert before in text
         assert "Backups" in text
         assert keys.topic(topic)["keks"] == [made["key_id"]]
-        old = next(one for one in keys.keks() if one["key_id"] == before)
+        old = next(kek for kek in keys.keks() if kek["key_id"] == before)
         assert (old["retirable"], old["topic_keys"], old["bytes"]) == (True, 0, 0)
         assert keys.web.get("/v1/keys").json["newest_percent"] == 100
         assert keys.json("rewrap")["rewrapped"] == 0
@@ -82,7 +82,7 @@ class TestRotation:
         other = keys.topic(topic)["keks"]
         keys("shred", "--topic", own, "--yes", "--certificate", f"{own}.json")
         assert keys.topic(topic)["keks"] == other, "another key's topics are not touched"
-        states = {one["key_id"]: one["state"] for one in keys.keks()}
+        states = {kek["key_id"]: kek["state"] for kek in keys.keks()}
         assert states[other[0]] == "enabled"
 
     def test_a_topic_that_had_another_key_before_is_shredded_under_both(
@@ -95,7 +95,7 @@ class TestRotation:
         moved, stays = (admin.create_topic(encryption_key="one") for _ in range(2))
         for topic in (moved, stays):
             admin.produced(topic, b"paid")
-        assert {one["name"] for one in keys.keks()} >= {"", "one", "two"}, "also what no topic uses"
+        assert {kek["name"] for kek in keys.keks()} >= {"", "one", "two"}, "also what no topic uses"
         done = keys.run("topic", "alter", moved, "--set", "encryption.key=two")
         assert done.returncode == 0, done.stderr
         deadline = time.monotonic() + 10
@@ -103,7 +103,7 @@ class TestRotation:
             assert time.monotonic() < deadline
             time.sleep(0.02)
         certificate = keys.web.post("/v1/keys/shred", {"topic": moved}).json
-        destroyed = {one["key_id"] for one in certificate["key_encryption_keys"] if one["destroyed"]}
+        destroyed = {key["key_id"] for key in certificate["key_encryption_keys"] if key["destroyed"]}
         assert destroyed == set(names.values())
         assert not set(keys.topic(stays)["keks"]) & destroyed
         assert admin.values(stays) == [b"paid"]
@@ -183,10 +183,10 @@ class TestShredding:
         assert shown["valid"]
         assert shown["topic"] == {"name": topic, "topic_id": topic_id}
         assert shown["topic_keys"] == [topic_key]
-        assert kek in [one["key_id"] for one in shown["key_encryption_keys"]]
-        assert [one["segment_count"] for one in shown["partitions"]] == [1, 1]
+        assert kek in [key["key_id"] for key in shown["key_encryption_keys"]]
+        assert [partition["segment_count"] for partition in shown["partitions"]] == [1, 1]
         assert shown["requested_by"] == f"user:{broker.admin.user}"
-        states = {one["key_id"]: one["state"] for one in keys.keks() if not one["name"]}
+        states = {kek["key_id"]: kek["state"] for kek in keys.keks() if not kek["name"]}
         assert states.pop(keys.current_kek()) == "enabled"
         assert set(states.values()) == {"destroyed"}
         broker.restart()
@@ -228,7 +228,7 @@ class TestShredding:
         fields = json.loads((keys.place / f"{name}.json").read_text())
         assert (fields["plaintext_history"], fields["plaintext_history_accepted"]) == (True, True)
         segments = fields["partitions"][0]["segments"]
-        assert [one["topic_key_id"] is None for one in segments] == [True, False]
+        assert [segment["topic_key_id"] is None for segment in segments] == [True, False]
         assert "unencrypted" in fields["does_not_cover"][0]
 
     def test_the_brokers_own_topics_are_refused(self, keys: KeysCommand) -> None:
@@ -289,7 +289,7 @@ class TestSigningKeys:
         made = keys.json("rotate", "--signing", "audit")
         shown = keys.web.get("/v1/keys/signing/audit").json["items"]
         assert shown[0]["key_id"] == made["key_id"]
-        assert before["key_id"] in [one["key_id"] for one in shown]
+        assert before["key_id"] in [item["key_id"] for item in shown]
 
     def test_other_signers_do_not_exist(self, keys: KeysCommand) -> None:
         assert keys.web.get("/v1/keys/signing/token-hash").status == 404
@@ -328,7 +328,7 @@ class TestRights:
         keys("rotate")
         keys("shred", "--topic", topic, "--yes")
         events = keys.web.get("/v1/audit/events?type=key_change&limit=10").json["items"]
-        mine = [(one["action"], one["resource"], one["result"]) for one in events][-5:]
+        mine = [(event["action"], event["resource"], event["result"]) for event in events][-5:]
         assert mine[0] == ("create", "kek", "intent")
         assert mine[1][0::2] == ("create", "success")
         assert mine[2] == ("create", f"topic:{topic}", "intent")
@@ -337,7 +337,7 @@ class TestRights:
             ("erase", f"topic:{topic}", "success"),
         ]
         erased = next(
-            one for one in events if one["resource"] == f"topic:{topic}" and one["action"] == "erase"
+            event for event in events if event["resource"] == f"topic:{topic}" and event["action"] == "erase"
         )
         assert erased["details"]["state"] == "complete"
 

@@ -30,7 +30,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
 
 
 def everything_is_under(keys: KeysCommand, kek: str) -> bool:
-    rested_on = [one["key_id"] for one in keys.keks() if one["topic_keys"] or one["wraps_metadata_key"]]
+    rested_on = [kek["key_id"] for kek in keys.keks() if kek["topic_keys"] or kek["wraps_metadata_key"]]
     return rested_on == [kek]
 
 
@@ -51,7 +51,7 @@ def test_a_key_of_ninety_days_is_replaced_and_what_a_rotation_left_is_rewrapped(
         made = keys.current_kek()
         wait_for(lambda: everything_is_under(keys, made))
         events = keys.web.get("/v1/audit/events?type=key_change&limit=10").json["items"]
-        assert [one["result"] for one in events if one["resource"] == "kek:"] == ["intent", "success"]
+        assert [event["result"] for event in events if event["resource"] == "kek:"] == ["intent", "success"]
         assert events[-1]["details"]["key_rotation_days"] == DAYS
         by_hand = keys.json("rotate")["key_id"]
         assert not everything_is_under(keys, by_hand)

@@ -24,7 +24,12 @@ def init(broker: ShippedBroker, code: int = 0) -> Any:
 
 
 def contents(*directories: Path) -> Mapping[Path, bytes]:
-    return {path: path.read_bytes() for one in directories for path in one.rglob("*") if path.is_file()}
+    return {
+        path: path.read_bytes()
+        for directory in directories
+        for path in directory.rglob("*")
+        if path.is_file()
+    }
 
 
 def test_keys_are_made_once_and_the_broker_starts_with_them(tmp_path: Path) -> None:

@@ -31,8 +31,8 @@ def admitted(broker: ShippedBroker, *callers: Web) -> list[bool]:
     """Addresses may have changed with a restart, tokens not."""
     url = web_of(broker).url
     return [
-        Web(url, one.ca, one.authorization).get("/v1/whoami").json.get("principal") == "User:admin"
-        for one in callers
+        Web(url, caller.ca, caller.authorization).get("/v1/whoami").json.get("principal") == "User:admin"
+        for caller in callers
     ]
 
 
@@ -41,7 +41,7 @@ def test_tokens_of_before_go_on_and_unknown_users_look_as_ever(broker: ShippedBr
     before = token(broker, "before")
     unknown, known = challenge(broker, "nobody-here"), challenge(broker, broker.admin.user)
     made = [keys.json("rotate", "--secret", "token-hash") for _ in range(3)]
-    assert [one["kept"] for one in made] == [1, 2, 3], "a token lives under the first"
+    assert [item["kept"] for item in made] == [1, 2, 3], "a token lives under the first"
     after = token(broker, "after")
     assert admitted(broker, before, after) == [True, True]
     assert challenge(broker, "nobody-here") == unknown, "the rotation tells nobody who exists"
@@ -71,7 +71,7 @@ def test_the_audit_trail_is_verified_across_rotations_of_its_key(broker: Shipped
     second = keys.json("rotate", "--signing", "audit")
     assert "old public keys are kept" in keys("rotate", "--signing", "audit")
     shown = keys.web.get("/v1/keys/signing/audit").json["items"]
-    assert {first["key_id"], second["key_id"]} < {one["key_id"] for one in shown} and len(shown) == 3
+    assert {first["key_id"], second["key_id"]} < {item["key_id"] for item in shown} and len(shown) == 3
     assert keys("export-public-key", "--signing", "audit", "--key-id", first["key_id"]) == first["pem"]
     file = broker.data / "audit" / "signing.key"
     assert file.exists() is not encrypts

@@ -61,7 +61,7 @@ def test_everything_is_there_after_a_restart(own: ShippedBroker, end: str) -> No
         assert client.delete_topic(doomed) == 0
         producer = client.producer_id()
         sequence = [numbered(producer, n) for n in range(6)]
-        offsets = [client.produce(topic, one).base_offset for one in sequence]
+        offsets = [client.produce(topic, item).base_offset for item in sequence]
         topic_id, cluster_id = client.topic_id(topic), client.metadata().cluster_id
     if end == "stop":
         assert own.stop() == 0
@@ -383,9 +383,9 @@ def test_a_directory_of_a_newer_format(own_directory: Path) -> None:
     path = configuration(own_directory)
     initialise(path)
     (identity,) = [
-        one
-        for one in (own_directory / "data").iterdir()
-        if one.is_file() and b"format" in one.read_bytes()[:200] and one.suffix != ".journal"
+        path
+        for path in (own_directory / "data").iterdir()
+        if path.is_file() and b"format" in path.read_bytes()[:200] and path.suffix != ".journal"
     ]
     content = json.loads(identity.read_text())
     key = next(name for name in content if "format" in name)

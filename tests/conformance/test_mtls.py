@@ -212,8 +212,8 @@ def test_a_token_ends_with_the_certificate_it_was_made_with(
     """A token of another certificate of the same name stays."""
     log = LogTail(broker)
     tokens, files = [], [authority.issue("maker"), authority.issue("maker")]
-    for one in files:
-        with Client(mtls.with_certificate(one)) as maker:
+    for file in files:
+        with Client(mtls.with_certificate(file)) as maker:
             request = CreateDelegationTokenRequest(max_lifetime_ms=-1)
             made = maker.call(ApiKey.CREATE_DELEGATION_TOKEN, 3, request)
             assert (made.error_code, made.principal_name) == (0, "maker")

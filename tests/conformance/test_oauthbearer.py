@@ -300,12 +300,12 @@ def test_keys_are_not_taken_from_an_answer_that_is_not_right(tmp_path: Path, iss
         scripted = {script: running.enter_context(ScriptedIssuer(issuer.pki)) for script in WRONG_ANSWERS}
         for script, one in scripted.items():
             one.script = script
-        settings = [one.settings(prefix=f"{number}-") for number, one in enumerate(scripted.values())]
+        settings = [item.settings(prefix=f"{number}-") for number, item in enumerate(scripted.values())]
         with broker_for(tmp_path / "b", *settings) as broker:
             for script, one in scripted.items():
                 reason = WRONG_ANSWERS[script]
                 eventually(lambda url=one.url, reason=reason: logged(broker, url, reason))  # type: ignore[misc]
-            assert all("/elsewhere" not in one.requests for one in scripted.values())
+            assert all("/elsewhere" not in item.requests for item in scripted.values())
             with Wire(broker.connection()) as wire:  # other ways in do not wait for it
                 assert works(wire)
             for mended in (redirected, at_no_host):

@@ -90,8 +90,8 @@ def test_bearer_tokens_are_logins_of_the_admin_api(broker: ShippedBroker, issuer
         web.with_token(token).get(path)
         for token in (issuer.token(aud="x"), issuer.token(exp=1), issuer.token(key=SigningKey()), "garbage")
     ]
-    assert {one.status for one in refused} == {401}
-    assert len({str(one.json["detail"]) for one in refused}) == 1
+    assert {item.status for item in refused} == {401}
+    assert len({str(item.json["detail"]) for item in refused}) == 1
 
 
 def revoke(broker: ShippedBroker, **body: object) -> float:
@@ -224,8 +224,8 @@ def test_a_good_token_gets_in_while_strangers_invent_keys(
                 pass
 
     attackers = [threading.Thread(target=attack, args=(number,), daemon=True) for number in range(12)]
-    for one in attackers:
-        one.start()
+    for attacker in attackers:
+        attacker.start()
     started = time.monotonic()
     while time.monotonic() - started < 6:
         began = running_time()
@@ -233,8 +233,8 @@ def test_a_good_token_gets_in_while_strangers_invent_keys(
         assert running_time() - began < 2
         time.sleep(0.2)
     over.set()
-    for one in attackers:
-        one.join(20)
+    for attacker in attackers:
+        attacker.join(20)
     seconds = time.monotonic() - started
     assert len(issuer.requests) - asked <= 2 * (2 + seconds / 5)  # two documents each time
     assert "too many logins wait" in broker.log.read_text()

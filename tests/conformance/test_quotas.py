@@ -56,8 +56,8 @@ def described(client: Client, *components: tuple[str, int, str | None], strict: 
     if answer.error_code:
         return answer.error_code
     return {
-        tuple((one.entity_type, one.entity_name) for one in entry.entity): {
-            one.key: one.value for one in entry.values
+        tuple((item.entity_type, item.entity_name) for item in entry.entity): {
+            value.key: value.value for value in entry.values
         }
         for entry in answer.entries
     }
@@ -252,7 +252,7 @@ def test_records_over_a_limit_are_refused_by_index(admin: Client, codec: int) ->
     keys = [b"12345678", b"123456789", None]
     entry = admin.produce(topic, batch(b"a", b"b", b"c", keys=keys, codec=codec))
     assert entry.error_code == E.INVALID_RECORD
-    assert [(one.batch_index, one.batch_index_error_message) for one in entry.record_errors] == [
+    assert [(error.batch_index, error.batch_index_error_message) for error in entry.record_errors] == [
         (1, "the key is longer than 8 bytes"),
         (2, "a key is required (validation.key.required)"),
     ]

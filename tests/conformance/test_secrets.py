@@ -227,10 +227,10 @@ def by_tokens(broker: ShippedBroker, issuer: ScriptedIssuer, found: Gathered) ->
         admin.post("/v1/tokens", {"name": f"canary-{number}", "ttl_ms": 3_600_000}).json for number in (1, 2)
     ]
     found.secrets += [
-        part for one in made for part in (one["token"], one["token"][20:63], one["kafka_password"])
+        part for item in made for part in (item["token"], item["token"][20:63], item["kafka_password"])
     ]
     assert admin.ask("DELETE", f"/v1/tokens/{made[1]['info']['id']}").status in (200, 204)
-    good, bad = (one["token"] for one in made)
+    good, bad = (item["token"] for item in made)
     jwts = [issuer.token(jti="canary-jwt"), issuer.token(aud="elsewhere"), issuer.token(exp=1)]
     for text, works in [(good, True), (bad, False), (jwts[0], True), (jwts[1], False), (jwts[2], False)]:
         if text.startswith("rvn_"):

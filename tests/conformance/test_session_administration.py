@@ -97,7 +97,7 @@ def command(broker: ShippedBroker, tmp_path: Path) -> Command:
 
 
 def sessions_of(api: AdminApi, name: str) -> list[dict[str, Any]]:
-    return [one for one in api.listing(path("sessions")) if one["principal"] == f"User:{name}"]
+    return [item for item in api.listing(path("sessions")) if item["principal"] == f"User:{name}"]
 
 
 def test_what_is_known_of_a_session(
@@ -136,7 +136,7 @@ def test_a_killed_session_is_over_within_a_second(
     connection = broker.connection("sasl_ssl", user)
     with Client(connection) as client, Client(connection) as other:
         live = Live(client, kind, topic)
-        [first, _] = sorted(sessions_of(api, user.user), key=lambda one: int(one["id"]))
+        [first, _] = sorted(sessions_of(api, user.user), key=lambda session: int(session["id"]))
         api.delete(path("sessions", first["id"]))
         assert live.closed_after(running_time()) <= PROMISED_S
         assert other.metadata().brokers, "the other one stays"
@@ -180,7 +180,7 @@ def test_revocations_outlive_the_broker(
     entry = api.post(path("revocations"), {"kind": "certificate-fingerprint", "value": files.fingerprint})
     broker.restart()
     assert is_refused(broker.connection(MTLS).with_certificate(files))
-    assert entry["id"] in {one["id"] for one in api_of(broker, broker.admin).listing(path("revocations"))}
+    assert entry["id"] in {item["id"] for item in api_of(broker, broker.admin).listing(path("revocations"))}
 
 
 def test_who_may_not_alter_the_cluster_ends_and_revokes_nothing(broker: ShippedBroker, user: Account) -> None:

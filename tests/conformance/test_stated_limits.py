@@ -124,7 +124,7 @@ def permission(actions: int = 1) -> dict[str, Any]:
 HTTP: dict[str, Callable[[int], tuple[str, dict[str, Any]]]] = {
     "name of a user made over the Admin API": lambda most: ("users", {"name": "u" * most}),
     "password": lambda most: ("users", {"name": "u", "password": "Aa1!" + "x" * (most - 4)}),
-    "groups of a user": lambda most: ("users", {"name": "u", "groups": [f"g{one}" for one in range(most)]}),
+    "groups of a user": lambda most: ("users", {"name": "u", "groups": [f"g{item}" for item in range(most)]}),
     "name of a user's group": lambda most: ("users", {"name": "u", "groups": ["g" * most]}),
     "permissions of a role": lambda most: ("roles", {"name": "r", "permissions": [permission()] * most}),
     "description of a role": lambda most: (
@@ -133,14 +133,14 @@ HTTP: dict[str, Callable[[int], tuple[str, dict[str, Any]]]] = {
     ),
     "members given or taken a role at once": lambda most: (
         "roles/reader/members",
-        {"members": [f"user:u{one}" for one in range(most)]},
+        {"members": [f"user:u{item}" for item in range(most)]},
     ),
     "what is revoked, and the reason": lambda most: ("revocations", {"kind": "jwt-id", "value": "j" * most}),
     "life of a token": lambda most: ("tokens", {"name": "t", "ttl_ms": most}),
     "label of a token": lambda most: ("tokens", {"name": "t" * most}),
     "entries of a token's scope": lambda most: (
         "tokens",
-        {"name": "t", "scope": [f"topic:t{one}:describe" for one in range(most)]},
+        {"name": "t", "scope": [f"topic:t{item}:describe" for item in range(most)]},
     ),
     "one entry of a token's scope": lambda most: (
         "tokens",
@@ -148,7 +148,7 @@ HTTP: dict[str, Callable[[int], tuple[str, dict[str, Any]]]] = {
     ),
     "address ranges of a token": lambda most: (
         "tokens",
-        {"name": "t", "allowed_cidrs": [f"10.0.0.{one}/32" for one in range(most)]},
+        {"name": "t", "allowed_cidrs": [f"10.0.0.{item}/32" for item in range(most)]},
     ),
     "life of the old secret after a rotation": lambda most: ("tokens/t/rotate", {"overlap_ms": most}),
     "name of a key": lambda most: ("keys/rotate", {"key": "k" * most}),
@@ -183,7 +183,7 @@ PAIR = {"cert_path": "/server.crt", "key_path": "/server.key"}
 
 
 def issuers(count: int = 1, **more: Any) -> dict[str, Any]:
-    named = [{"issuer": f"https://{one}.example", "audiences": ["a"], **more} for one in range(count)]
+    named = [{"issuer": f"https://{item}.example", "audiences": ["a"], **more} for item in range(count)]
     return {"auth": {"oidc": {"issuers": named}}}
 
 
@@ -193,36 +193,38 @@ def nested(levels: int) -> dict[str, Any]:
 
 
 FILES: dict[str, Callable[[int], dict[str, Any]]] = {
-    "listeners": lambda most: {"listeners": [listener(one) for one in range(most)]},
+    "listeners": lambda most: {"listeners": [listener(item) for item in range(most)]},
     "mechanisms of a listener": lambda most: {"listeners": [listener(1, sasl=["PLAIN"] * most)]},
     "networks of a listener": lambda most: {"listeners": [listener(1, allowed_cidrs=["10.0.0.0/8"] * most)]},
     "certificates of a listener": lambda most: {
         "server": {"tls": {**PAIR, "certificates": [dict(PAIR) for _ in range(most - 1)]}}
     },
     "host names with certificates of their own": lambda most: {
-        "server": {"tls": {**PAIR, "sni": {f"h{one}": dict(PAIR) for one in range(most)}}}
+        "server": {"tls": {**PAIR, "sni": {f"h{item}": dict(PAIR) for item in range(most)}}}
     },
-    "host names of the Admin API": lambda most: {"admin": {"names": [f"h{one}" for one in range(most)]}},
+    "host names of the Admin API": lambda most: {"admin": {"names": [f"h{item}" for item in range(most)]}},
     "audit outputs": lambda most: {"audit": {"output": [{"type": "file"} for _ in range(most)]}},
     "identity providers": issuers,
-    "audiences of one": lambda most: issuers(audiences=[f"a{one}" for one in range(most)]),
-    "its groups with a role": lambda most: issuers(group_roles={f"g{one}": "reader" for one in range(most)}),
+    "audiences of one": lambda most: issuers(audiences=[f"a{item}" for item in range(most)]),
+    "its groups with a role": lambda most: issuers(
+        group_roles={f"g{item}": "reader" for item in range(most)}
+    ),
     "its URLs and names": lambda most: issuers(audiences=["a" * most]),
     "rules for names in certificates": lambda most: {"auth": {"mtls_mapping": {"rules": ["DEFAULT"] * most}}},
     "refused certificates": lambda most: {"auth": {"mtls": {"denied": ["serial:1"] * most}}},
     "one such rule or certificate": lambda most: {"auth": {"mtls": {"denied": ["s" * most]}}},
     "super users of a candidate": lambda most: {
-        "authorization": {"shadow": {"super_users": [f"User:u{one}" for one in range(most)]}}
+        "authorization": {"shadow": {"super_users": [f"User:u{item}" for item in range(most)]}}
     },
     "decoys of unknown users": lambda most: {
-        "auth": {"scram": {"decoy_shapes": [{"iterations": 4096 + one} for one in range(most)]}}
+        "auth": {"scram": {"decoy_shapes": [{"iterations": 4096 + item} for item in range(most)]}}
     },
     "pattern for names of topics": lambda most: {"validation": {"topic_name": {"pattern": "t" * most}}},
     "key ids and URLs of a provider": lambda most: {
         "storage": {"encryption": {"kms": {"key_id": "k" * most}}}
     },
     "settings of an installed provider": lambda most: {
-        "storage": {"encryption": {"options": {f"o{one}": "x" for one in range(most)}}}
+        "storage": {"encryption": {"options": {f"o{item}": "x" for item in range(most)}}}
     },
     "levels of a configuration file": nested,
     "configuration file": lambda most: {"data_dir": "d" * most},
@@ -257,14 +259,14 @@ def roles_file(**content: Any) -> tuple[str, str, dict[str, Any]]:
 FOLLOWED: dict[str, Callable[[int], tuple[str, str, dict[str, Any]]]] = {
     "users file": lambda most: users_file(groups=["g" * most]),
     "hashes of one user in it": lambda most: users_file(password_hash=["$argon2id$"] * most),
-    "roles or groups of one user in it": lambda most: users_file(groups=[f"g{one}" for one in range(most)]),
+    "roles or groups of one user in it": lambda most: users_file(groups=[f"g{item}" for item in range(most)]),
     "roles file": lambda most: roles_file(roles={"r": {"description": "d" * most}}),
-    "roles in it": lambda most: roles_file(roles={f"r{one}": {} for one in range(most)}),
+    "roles in it": lambda most: roles_file(roles={f"r{item}": {} for item in range(most)}),
     "permissions of one of them": lambda most: roles_file(
         roles={"r": {"permissions": [permission() for _ in range(most)]}}
     ),
     "members of them together": lambda most: roles_file(
-        bindings={"admin": {"users": [f"u{one}" for one in range(most)]}}
+        bindings={"admin": {"users": [f"u{item}" for item in range(most)]}}
     ),
     "description of one of them": lambda most: roles_file(roles={"r": {"description": "d" * most}}),
 }

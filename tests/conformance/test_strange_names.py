@@ -62,7 +62,7 @@ def harmless(text: str) -> bool:
 def test_a_group_is_listed_in_every_format(broker: ShippedBroker, group: str) -> None:
     for output, read in (("json", json.loads), ("yaml", yaml.safe_load)):
         text = rivven(broker, "group", "list", "-o", output)
-        assert group in [one["group"] for one in read(text)] and harmless(text)
+        assert group in [item["group"] for item in read(text)] and harmless(text)
     table = rivven(broker, "group", "list")
     assert harmless(table) and "\\n=1+41\\x1b[31m\\x9b2J\\u202egnp.exe \\x20result=allowed" in table
 
@@ -77,7 +77,7 @@ def test_an_export_has_one_row_for_each_event_and_no_formula(broker: ShippedBrok
     ]
     assert not any(cell.startswith(("=", "+", "-", "@")) for row in rows for cell in row)
     resources = [row[header.index("resource")] for row in rows]
-    assert any(one.startswith("group:") and "\n=1+41" in one for one in resources)
+    assert any(resource.startswith("group:") and "\n=1+41" in resource for resource in resources)
     for line in rivven(broker, "audit", "export", "--format", "ocsf", log).splitlines():
         assert json.loads(line) and line.isprintable()
 
@@ -93,7 +93,7 @@ def test_the_trail_shows_it(broker: ShippedBroker, group: str, output: str) -> N
 
 def test_the_admin_api_answers_with_harmless_json(broker: ShippedBroker, group: str) -> None:
     answer = web_of(broker).get("/v1/audit/events?type=authorization&limit=1000")
-    assert f"group:{group}" in [one["resource"] for one in answer.json["items"]]
+    assert f"group:{group}" in [item["resource"] for item in answer.json["items"]]
     assert harmless(answer.text.decode())
     assert int(answer.headers["content-length"]) == len(answer.text)
 

@@ -73,7 +73,7 @@ class World:
         return leaf
 
     def trust(self, *authorities: Authority) -> None:
-        self._replace("ca.crt", b"".join(one.pem for one in authorities))
+        self._replace("ca.crt", b"".join(authority.pem for authority in authorities))
 
     def revoke(self, *clients: Issued, seconds: float = 86_400.0) -> None:
         """The list of the authority `clients`; `others` has none."""
@@ -229,8 +229,10 @@ def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what
     while metric(world.broker, 'rivven_tls_refused{section="server.tls"}') != 1:  # each section for itself
         assert time.monotonic() < deadline, world.broker.tail()
         time.sleep(0.05)
-    refused = wait_for(world.broker, lambda one: one["action"] == "reload" and reason in str(one["reason"]))
-    assert {one["result"] for one in refused} == {"failure"}
+    refused = wait_for(
+        world.broker, lambda item: item["action"] == "reload" and reason in str(item["reason"])
+    )
+    assert {item["result"] for item in refused} == {"failure"}
     mended = world.show(world.root.issue())
     world.wait_shown(mended)
     log.wait_for("the files of server.tls are sound again")
@@ -251,7 +253,7 @@ def test_the_admin_api_tells_what_is_in_force(world: World) -> None:
     (world.tls / "leaf.crt").write_bytes(b"broken")
     answer = admin_api(world).as_user(world.broker.admin).get("/v1/tls/certificates").json
     world.show(leaf)
-    shown = {one["key"]: one["sha256"] for one in answer["items"]}
+    shown = {item["key"]: item["sha256"] for item in answer["items"]}
     assert set(shown) == {"server.tls", "listeners.ssl.tls", "admin.tls"}
     assert set(shown.values()) == {hashlib.sha256(leaf.der).hexdigest()}
 
@@ -354,7 +356,7 @@ class TestClients:
         assert is_refused(world.connection(MTLS, client))
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))
         assert metric(world.broker, "rivven_tls_crl_days") < 0
-        assert wait_for(world.broker, lambda one: one["action"] == "expire" and one["result"] == "failure")
+        assert wait_for(world.broker, lambda item: item["action"] == "expire" and item["result"] == "failure")
         self.restore(world, client)
 
     def test_the_admin_api_drops_who_is_no_longer_trusted(self, world: World, admin: Client) -> None:
@@ -376,7 +378,7 @@ class TestClients:
             web.get("/v1/whoami")
         (event,) = wait_for(
             world.broker,
-            lambda one: one["listener"] == "admin" and "is revoked" in str(one["reason"]),
+            lambda item: item["listener"] == "admin" and "is revoked" in str(item["reason"]),
         )[:1]
         assert (event["result"], event["mechanism"]) == ("failure", "MTLS")
         self.restore(world, client)

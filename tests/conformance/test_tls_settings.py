@@ -48,7 +48,7 @@ def test_everything_a_section_can_say(own_directory: Path) -> None:
     root, clients = Authority(), Authority("clients")
     leaf, rsa, named = root.issue(), root.issue(key=rsa_key()), root.issue()
     alice, bob = clients.issue("alice"), clients.issue("bob")
-    paths = {stem: one.write(tls, stem) for stem, one in (("leaf", leaf), ("rsa", rsa), ("named", named))}
+    paths = {stem: item.write(tls, stem) for stem, item in (("leaf", leaf), ("rsa", rsa), ("named", named))}
     pairs = {stem: {"cert_path": str(cert), "key_path": str(key)} for stem, (cert, key) in paths.items()}
     (tls / "leaf.key").write_bytes(leaf.encrypted_key_pem(PASSWORDS[0]))
     (tls / "password").write_text(PASSWORDS[0])
@@ -78,7 +78,7 @@ def test_everything_a_section_can_say(own_directory: Path) -> None:
         open_to_none = "ECDHE-ECDSA-AES128-GCM-SHA256"
         assert cipher_with(port, open_to_none) is None, "a sound suite that was not chosen"
         connection = broker.connection("ssl").with_ca(tls / "root.crt")
-        shown = {one: ClientFiles(*one.write(tls, name)) for one, name in ((alice, "alice"), (bob, "bob"))}
+        shown = {item: ClientFiles(*item.write(tls, name)) for item, name in ((alice, "alice"), (bob, "bob"))}
         assert is_refused(connection.with_certificate(shown[alice])), "an expired list still revokes"
         log = LogTail(broker)
         with Client(connection.with_certificate(shown[bob])) as client:
@@ -111,7 +111,7 @@ def test_everything_a_section_can_say(own_directory: Path) -> None:
 def test_each_kind_of_client_is_shown_its_kind_of_key(own_directory: Path) -> None:
     root = Authority()
     ecdsa, rsa = root.issue(), root.issue(key=rsa_key())
-    paths = [one.write(own_directory / "tls", name) for name, one in (("ecdsa", ecdsa), ("rsa", rsa))]
+    paths = [item.write(own_directory / "tls", name) for name, item in (("ecdsa", ecdsa), ("rsa", rsa))]
     pairs = [{"cert_path": str(certificate), "key_path": str(key)} for certificate, key in paths]
     listeners = [
         {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},

@@ -71,7 +71,7 @@ def users_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def extra(users_file: Path) -> dict[str, object]:
-    return {"listeners": [dict(one) for one in LISTENERS], "auth": {"users_file": str(users_file)}}
+    return {"listeners": [dict(listener) for listener in LISTENERS], "auth": {"users_file": str(users_file)}}
 
 
 @pytest.fixture(autouse=True)
@@ -239,7 +239,9 @@ class TestKafkasApi:
         answer = admin.call(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, 0, m.DescribeUserScramCredentialsRequest(users=None)
         )
-        shown = {one.user: [info.iterations for info in one.credential_infos] for one in answer.results}
+        shown = {
+            result.user: [info.iterations for info in result.credential_infos] for result in answer.results
+        }
         assert shown["fred"] == shown["disabled"] == [4096]
         assert "argon" not in shown
         deletion = m.AlterUserScramCredentialsRequest.ScramCredentialDeletion(name="fred", mechanism=1)

@@ -55,7 +55,7 @@ def test_every_api_of_the_table_has_a_case() -> None:
     assert set(CALLS) == set(APIS) - SASL_APIS
 
 
-@pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda one: getattr(one, "name", str(one)))
+@pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
 def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, version: int) -> None:
     case = CALLS[key]
     if key in MEMBER_APIS:
@@ -155,7 +155,7 @@ def test_too_new_api_versions_is_answered_in_version_0(
     assert int.from_bytes(data[:4], "big") == 77
     answer = parse_response(ApiKey.API_VERSIONS, 0, data, 4)
     assert answer.error_code == ErrorCode.UNSUPPORTED_VERSION
-    assert [(one.api_key, one.min_version, one.max_version) for one in answer.api_keys] == [
+    assert [(key.api_key, key.min_version, key.max_version) for key in answer.api_keys] == [
         (ApiKey.API_VERSIONS, *API_RANGES[ApiKey.API_VERSIONS])
     ]
     # The same connection goes on: the client asks again in a version both know, then logs in.

@@ -67,7 +67,7 @@ class Keeper(Operator):
         return self.types(f"rivven --command-config admin.properties {command}", code=code)
 
     def topics(self) -> dict[str, dict[str, object]]:
-        return {one["topic"]: one for one in json.loads(self.asks("keys list --topics -o json"))}
+        return {load["topic"]: load for load in json.loads(self.asks("keys list --topics -o json"))}
 
     def files_with(self, text: str) -> list[str]:
         """Files of the data directory that hold it."""

@@ -10,7 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 OWN = f"{sys.version_info[0]}.{sys.version_info[1]}"
-OTHER = next(one for one in ("3.12", "3.13") if one != OWN)
+OTHER = next(item for item in ("3.12", "3.13") if item != OWN)
 
 
 def outcomes(place: Path, *, python: str | None, make: str) -> tuple[int, dict[str, str]]:

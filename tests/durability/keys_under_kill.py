@@ -152,9 +152,9 @@ def expected(directory: Path) -> tuple[list[tuple[str, str]], dict[str, set[str]
                 assert parsed is not None
                 segments.append((topic, parsed.topic_key_id.hex(), header, frame))
             case ["retired", topic, key_id]:
-                segments = [one for one in segments if one[:2] != (topic, key_id)]
+                segments = [segment for segment in segments if segment[:2] != (topic, key_id)]
             case ["forgotten", topic, _]:
-                segments = [one for one in segments if one[0] != topic]
+                segments = [segment for segment in segments if segment[0] != topic]
                 marks.pop(topic, None)
             case ["unmarking" | "marking", topic]:
                 marks.pop(topic, None)

@@ -75,7 +75,7 @@ class Site:
         return found
 
     def topics(self) -> set[str]:
-        return {one["topic"] for one in self.web.get("/v1/keys/topics?limit=1000").json["items"]}
+        return {item["topic"] for item in self.web.get("/v1/keys/topics?limit=1000").json["items"]}
 
     def settled(self) -> dict[str, Any]:
         """What is known of keys once no erasure runs."""
@@ -141,7 +141,7 @@ def test_kill_while_rotating(site: Site, run: int) -> None:
     assert site.web.post("/v1/keys/rewrap", {}).status == 200
     shown = site.settled()
     assert shown["newest_percent"] == 100
-    assert all(one["retirable"] for one in shown["keys"] if one["state"] == "enabled" and not one["current"])
+    assert all(key["retirable"] for key in shown["keys"] if key["state"] == "enabled" and not key["current"])
     assert len(site.web.get("/v1/keys/signing/erasure").json["items"]) >= 1
 
 
@@ -149,18 +149,19 @@ def check(site: Site) -> None:
     """Everything that was shredded is gone and proved; everything else is there, under living keys."""
     shown = site.settled()
     assert not site.topics() & site.shredded
-    assert {one["state"] for one in shown["keys"] if not one["current"]} <= {"destroyed"}
+    assert {key["state"] for key in shown["keys"] if not key["current"]} <= {"destroyed"}
     assert shown["newest_percent"] == 100
     entries = site.web.get("/v1/keys/certificates?limit=1000").json["items"]
-    assert sorted(one["topic"] for one in entries) == sorted(site.shredded)
+    assert sorted(entry["topic"] for entry in entries) == sorted(site.shredded)
     public = {
-        one["key_id"]: one["pem"].encode() for one in site.web.get("/v1/keys/signing/erasure").json["items"]
+        item["key_id"]: item["pem"].encode()
+        for item in site.web.get("/v1/keys/signing/erasure").json["items"]
     }
     for entry in entries:
         content = site.web.get(f"/v1/keys/certificates/{entry['id']}")
         fields = verify(content.text, public[content.json["signature"]["key_id"]]).fields
         assert (fields["state"], fields["topic"]["name"]) == ("complete", entry["topic"])
-        assert sum(one["segment_count"] for one in fields["partitions"]) == 2
+        assert sum(partition["segment_count"] for partition in fields["partitions"]) == 2
     assert site.records(KEEPER) == RECORDS
     assert found_in(site.broker.data, b"marker ") == []
     assert found_in(site.store, b"marker ") == []

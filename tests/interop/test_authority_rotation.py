@@ -47,8 +47,8 @@ class Company:
             "listeners": [
                 {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},
                 *(
-                    {"name": one, "bind": "127.0.0.1:0", "protocol": "ssl", "tls": dict(asking)}
-                    for one in (*STEADY, "java")
+                    {"name": item, "bind": "127.0.0.1:0", "protocol": "ssl", "tls": dict(asking)}
+                    for item in (*STEADY, "java")
                 ),
             ],
             "server": {"tls": pair},
@@ -75,10 +75,10 @@ class Company:
         host, port = self.broker.metrics_address()
         with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
             lines = answer.read().decode().splitlines()
-        starts = {one: f'rivven_connections_accepted_total{{listener="{one}"}}' for one in STEADY}
+        starts = {item: f'rivven_connections_accepted_total{{listener="{item}"}}' for item in STEADY}
         return {
-            one: float(next(line for line in lines if line.startswith(start)).rpartition(" ")[2])
-            for one, start in starts.items()
+            item: float(next(line for line in lines if line.startswith(start)).rpartition(" ")[2])
+            for item, start in starts.items()
         }
 
     def port(self, listener: str) -> int:
@@ -86,7 +86,7 @@ class Company:
 
     def _written(self, name: str, *authorities: Authority) -> Path:
         path = self._directory / name
-        path.write_bytes(b"".join(one.pem for one in authorities))
+        path.write_bytes(b"".join(authority.pem for authority in authorities))
         return path
 
 
@@ -101,7 +101,7 @@ def company(tmp_path: Path) -> Iterator[Company]:
 
 def loads_of(company: Company, authority: Authority, directory: Path) -> dict[str, Load]:
     """Every client, producing with certificates of this authority."""
-    at = {one: company.connection(one, authority) for one in (*STEADY, "java")}
+    at = {item: company.connection(item, authority) for item in (*STEADY, "java")}
     found: dict[str, Load] = {
         "confluent": Confluent(at["confluent"], "confluent"),
         "aiokafka": Aiokafka(at["aiokafka"], "aiokafka"),

@@ -253,13 +253,13 @@ def test_explain_names_every_forbid_and_the_audit_log_gives_the_same_reason(worl
     place = world.policies / "all.cedar"
     assert operation["rule"] == f"not-the-writer ({place}:4)"
     (operation,) = explained(*question, "write")["operations"]
-    assert [one["rule"] for one in operation["denials"]] == [
+    assert [denial["rule"] for denial in operation["denials"]] == [
         f"closed ({place}:3)",
         f"not-the-writer ({place}:4)",
     ]
     assert operation["remedies"] == []
     refusal = explained(*question[:-1], "--action", "describe")["operations"]
-    reasons = {one["operation"]: one["reason"] for one in (operation, *refusal)}
+    reasons = {item["operation"]: item["reason"] for item in (operation, *refusal)}
     deadline = time.monotonic() + WAIT
     events: list[dict[str, Any]] = []
     while not events:
@@ -277,13 +277,13 @@ def test_explain_names_every_forbid_and_the_audit_log_gives_the_same_reason(worl
     assert nowhere.returncode != 0
     assert "address: must be an IP address" in nowhere.stderr
     holders = explained("who-can", "write", "topic:mine")["holders"]
-    assert {one["principal"]: one["rule"].partition(" ")[0] for one in holders} == {
+    assert {holder["principal"]: holder["rule"].partition(" ")[0] for holder in holders} == {
         "group:staff": "staff",
         "user:admin": "authorization.super_users",
         "user:writer": "one-permit",
     }
     shown = explained("show", "user:writer")
-    assert [(one["effect"], one["operation"], one["resource"]) for one in shown["effects"]] == [
+    assert [(effect["effect"], effect["operation"], effect["resource"]) for effect in shown["effects"]] == [
         ("allow", "WRITE", "topic:mine"),
         ("deny", "WRITE", "topic:theirs"),
         ("deny", "*", "topic:theirs"),

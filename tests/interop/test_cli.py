@@ -153,7 +153,7 @@ def test_records_from_arguments_and_lines_come_back(cli: Cli, topic: str) -> Non
     }
     assert record["headers"] == [{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]
     others = cli.records(topic, "--partition", "0", "--from-beginning", "--exit-at-end")
-    assert [(one["key"], one["value"]) for one in others] == [("x", "1"), ("y", "2:3"), ("x", None)]
+    assert [(other["key"], other["value"]) for other in others] == [("x", "1"), ("y", "2:3"), ("x", None)]
     assert (
         cli.ok("consume", topic, "--partition", "0", "--offset", "1", "--count", "1", "--keys", "--headers")
         == "\ty\t2:3\n"
@@ -189,15 +189,17 @@ def test_groups_read_on_are_described_reset_and_deleted(cli: Cli, topic: str) ->
     group = f"group-{topic}"
     cli.ok("produce", topic, "--partition", "0", text="1\n2\n3\n")
     read = ["--group", group, "--exit-at-end"]
-    assert [one["value"] for one in cli.records(topic, *read, "--from-beginning", "--count", "2")] == [
+    assert [record["value"] for record in cli.records(topic, *read, "--from-beginning", "--count", "2")] == [
         "1",
         "2",
     ]
-    assert [one["value"] for one in cli.records(topic, *read)] == ["3"]
+    assert [record["value"] for record in cli.records(topic, *read)] == ["3"]
     assert {"group": group, "state": "empty", "kind": "classic"} in cli.json("group", "list")
     info = cli.json("group", "describe", group)
     assert info["state"] == "empty"
-    offsets = {one["partition"]: (one["committed"], one["end"], one["lag"]) for one in info["offsets"]}
+    offsets = {
+        offset["partition"]: (offset["committed"], offset["end"], offset["lag"]) for offset in info["offsets"]
+    }
     assert offsets[0] == (3, 3, 0)
     assert "COMMITTED" in cli.ok("group", "describe", group)
 
@@ -205,7 +207,7 @@ def test_groups_read_on_are_described_reset_and_deleted(cli: Cli, topic: str) ->
     assert planned[0] == {"topic": topic, "partition": 0, "from": 3, "to": 1}
     assert cli.records(topic, *read) == []
     cli.ok("group", "reset-offsets", group, "--shift-by", "-2", "--yes")
-    assert [one["value"] for one in cli.records(topic, *read)] == ["2", "3"]
+    assert [record["value"] for record in cli.records(topic, *read)] == ["2", "3"]
     cli.ok("group", "reset-offsets", group, "--topic", topic, "--to-earliest", "--yes")
     assert len(cli.records(topic, *read)) == 3
     for place, expected in ((["--to-latest"], 3), (["--to-offset", "2"], 2), (["--to-time", "1h"], 0)):
@@ -239,10 +241,10 @@ def test_users_log_in_with_what_they_were_given_and_not_after_deletion(
     assert "invalid credentials" in make_cli(bob).refused(11, "topic", "list")
     new = broker.connection(account=Account("cli-bob", "Wonder-land 42!"))
     assert make_cli(new).json("topic", "list") == []
-    users = {one["user"]: one["iterations"] for one in cli.json("user", "list")}
+    users = {item["user"]: item["iterations"] for item in cli.json("user", "list")}
     assert users["cli-bob"] == {"SCRAM-SHA-256": 600000, "SCRAM-SHA-512": 600000}
     cli.ok("user", "create", "cli-one", "--generate", "--mechanism", "scram-sha-512")
-    assert {one["user"]: one["mechanisms"] for one in cli.json("user", "list")}["cli-one"] == [
+    assert {item["user"]: item["mechanisms"] for item in cli.json("user", "list")}["cli-one"] == [
         "SCRAM-SHA-512"
     ]
     cli.ok("user", "delete", "cli-one", "--yes")
@@ -264,7 +266,7 @@ def test_rules_decide_and_can_be_listed_and_removed(
     added = cli.json(
         "acl", "add", *rule, f"topic:{topic[:-2]}*", "--action", "produce", "--action", "consume", "--allow"
     )
-    assert [(one["operation"], one["pattern"]) for one in added] == [
+    assert [(item["operation"], item["pattern"]) for item in added] == [
         ("write", "prefixed"),
         ("read", "prefixed"),
     ]
@@ -276,10 +278,10 @@ def test_rules_decide_and_can_be_listed_and_removed(
 
     assert len(cli.json("acl", "list", "--principal", "user:cli-eve")) == 3
     matching = cli.json("acl", "list", "--resource", f"topic:{topic}", "--all-matching")
-    assert len([one for one in matching if one["principal"] == "User:cli-eve"]) == 3
+    assert len([item for item in matching if item["principal"] == "User:cli-eve"]) == 3
     assert len(cli.json("acl", "list", "--resource", f"topic:{topic}")) == 1
     removed = cli.json("acl", "remove", *rule, f"topic:{topic}", "--action", "produce", "--deny", "--yes")
-    assert [one["permission"] for one in removed] == ["deny"]
+    assert [item["permission"] for item in removed] == ["deny"]
     eve.ok("produce", topic, "x", "--partition", "0")
     assert len(cli.json("acl", "remove", "--principal", "user:cli-eve", "--yes")) == 2
     assert cli.json("acl", "remove", "--principal", "user:cli-eve", "--yes") == []
@@ -313,7 +315,7 @@ def test_a_prefix_that_is_a_star_is_stored_with_a_warning_as_kafka_stores_it(
     stored.result(10)
     assert "a rule for User:cli-star will never match: prefixed '*'" in broker.logged()
     who = ["--principal", "user:cli-star"]
-    assert [one["pattern"] for one in cli.json("acl", "list", *who)] == ["prefixed"]
+    assert [item["pattern"] for item in cli.json("acl", "list", *who)] == ["prefixed"]
     assert "matches nothing" in cli.refused(
         2,
         "acl",
@@ -427,7 +429,7 @@ def test_log_files_are_verified_and_dumped_when_the_broker_is_stopped(
         json.loads(line)
         for line in cli.ok("log", "dump", *map(str, segments), "--records", "-o", "json").splitlines()
     ]
-    (batch,) = [one for one in dumped if one["codec"] == "gzip"]
+    (batch,) = [item for item in dumped if item["codec"] == "gzip"]
     assert [record["value"] for record in batch["record_list"]] == ["one", LONG]
     assert batch["crc"] == "ok"
     assert "codec=gzip" in cli.ok("log", "dump", batch["file"])
@@ -438,7 +440,7 @@ def test_log_files_are_verified_and_dumped_when_the_broker_is_stopped(
     path.write_bytes(content)
     done = cli("log", "verify", str(own_broker.data), "-o", "json")
     assert done.returncode == 7
-    damage = [one for one in json.loads(done.stdout)["findings"] if one["damage"]]
+    damage = [finding for finding in json.loads(done.stdout)["findings"] if finding["damage"]]
     assert damage[0]["path"] == str(path)
     done = cli("log", "dump", str(path))
     assert (done.returncode, "crc=wrong" in done.stdout) == (7, True)

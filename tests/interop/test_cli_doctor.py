@@ -30,11 +30,11 @@ def doctor(connection: Connection, tmp_path: Path, *options: str) -> tuple[int, 
         check=False,
     )
     assert done.stderr == ""
-    return done.returncode, {one["check"]: one for one in json.loads(done.stdout)}
+    return done.returncode, {load["check"]: load for load in json.loads(done.stdout)}
 
 
 def results(found: dict[str, dict[str, Any]]) -> dict[str, str]:
-    return {check: one["result"] for check, one in found.items()}
+    return {check: item["result"] for check, item in found.items()}
 
 
 def test_everything_is_tried_and_nothing_is_left(

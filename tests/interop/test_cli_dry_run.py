@@ -47,7 +47,7 @@ class Cli:
         line = f"rivven --command-config {self.file} {' '.join(words)}"
         done = self(_RIVVEN_COMPLETE="bash_complete", COMP_WORDS=line, COMP_CWORD=str(line.count(" ")))
         assert done.stderr == ""
-        return {one.partition(",")[2] for one in done.stdout.splitlines() if one}
+        return {line.partition(",")[2] for line in done.stdout.splitlines() if line}
 
 
 @pytest.fixture
@@ -103,11 +103,13 @@ def test_groups(alice: Cli, topic: str) -> None:
 def test_rules_users_roles_tokens_and_sessions(admin: Cli, alice: Cli, reference: Reference) -> None:
     reference.create_user("dry", "Wonder-land 42!")
     rule = ["--principal", "user:dry", "--resource", "topic:dry", "--allow", "--action"]
-    assert [one["operation"] for one in admin.json("acl", "add", *rule, "produce", "--dry-run")] == ["write"]
+    assert [item["operation"] for item in admin.json("acl", "add", *rule, "produce", "--dry-run")] == [
+        "write"
+    ]
     assert admin.json("acl", "list", "--principal", "user:dry") == []
     admin.json("acl", "add", *rule, "produce")
     both = admin.json("acl", "add", *rule, "produce", "--action", "consume", "--dry-run")
-    assert [one["operation"] for one in both] == ["read"], "one is there already"
+    assert [item["operation"] for item in both] == ["read"], "one is there already"
     assert len(admin.json("acl", "remove", "--principal", "user:dry", "--dry-run")) == 1
     assert admin.json("user", "delete", "dry", "--dry-run") == {"user": "dry", "rules_left": 1}
     assert alice("acl", "add", *rule, "consume", "--dry-run").returncode == 12
@@ -123,12 +125,12 @@ def test_rules_users_roles_tokens_and_sessions(admin: Cli, alice: Cli, reference
     made = admin.json(
         "auth", "token", "create", "--name", "dry", "--ttl", "1h", "--scope", "topic:dry:consume"
     )
-    assert [one["id"] for one in admin.json("auth", "token", "revoke", "dry", "--dry-run")] == [made["id"]]
+    assert [item["id"] for item in admin.json("auth", "token", "revoke", "dry", "--dry-run")] == [made["id"]]
     admin.json("auth", "token", "revoke", "dry", "--yes")
 
     reference.admin.list_topics(timeout=10)
     found = admin.json("session", "kill", "--principal", "user:admin", "--dry-run")
-    assert {one["id"] for one in found} <= {one["id"] for one in admin.json("session", "list")} != set()
+    assert {item["id"] for item in found} <= {item["id"] for item in admin.json("session", "list")} != set()
     admin.json("user", "delete", "dry", "--yes")
 
 

@@ -57,7 +57,7 @@ def test_a_login_piped_once_is_used_from_then_on(home: Home, broker: ShippedBrok
     home.ok("profile", "create", "other", "--bootstrap-server", "localhost:1")
     home.ok("profile", "use", "other")
     assert [
-        (one["name"], one["default"]) for one in json.loads(home.ok("profile", "list", "-o", "json"))
+        (load["name"], load["default"]) for load in json.loads(home.ok("profile", "list", "-o", "json"))
     ] == [
         ("here", False),
         ("other", True),

@@ -78,7 +78,7 @@ def test_many_lines_of_files_and_pipes_are_all_written_once_and_in_order(
     )
     assert done == {"topic": topic, "records": 60_000, "partition": 0, "offset": 59_999}
     cli.ok("produce", topic, content=b"\n".join(lines))
-    assert [one.value for one in reference.read(topic)] == lines + lines
+    assert [item.value for item in reference.read(topic)] == lines + lines
 
 
 def test_a_pipe_that_pauses_holds_nothing_back(cli: Cli, reference: Reference, topic: str) -> None:
@@ -98,7 +98,7 @@ def test_a_pipe_that_pauses_holds_nothing_back(cli: Cli, reference: Reference, t
         process.stdin.close()
         said = json.loads(process.stdout.read())
     assert said == {"topic": topic, "records": 30_001, "partition": 0, "offset": 30_000}
-    assert [one.value for one in reference.read(topic)] == [line.rstrip() for line in lines]
+    assert [item.value for item in reference.read(topic)] == [line.rstrip() for line in lines]
 
 
 def test_a_line_that_is_no_record_ends_it_and_what_is_written_is_counted(
@@ -109,7 +109,7 @@ def test_a_line_that_is_no_record_ends_it_and_what_is_written_is_counted(
     done = cli("produce", topic, "--json", "--file", tmp_path / "good", "--file", tmp_path / "bad")
     assert done.returncode == 2
     assert b"line 4 is not JSON. 2 records before it are written." in done.stderr
-    assert [one.value for one in reference.read(topic)] == [b"1", b"2"]
+    assert [item.value for item in reference.read(topic)] == [b"1", b"2"]
 
 
 def test_records_too_large_and_missing_topics_are_said(cli: Cli, make_topic: Callable[..., str]) -> None:

@@ -39,9 +39,9 @@ def test_a_view_as_data(user: Connection, topic: str, tmp_path: Path) -> None:
     consumer.close()
     views = [json.loads(line) for line in done.stdout.splitlines()]
     assert len(views) == 2
-    (shown,) = [one for one in views[-1]["topics"] if one["topic"] == topic]
+    (shown,) = [item for item in views[-1]["topics"] if item["topic"] == topic]
     assert (shown["partitions"], shown["end"], shown["records_per_s"]) == (1, 5, 0)
-    (group,) = [one for one in views[-1]["groups"] if one["group"] == topic]
+    (group,) = [group for group in views[-1]["groups"] if group["group"] == topic]
     assert (group["state"], group["members"], group["lag"]) == ("stable", 1, 4)
     assert views[-1]["connections"] is None
     assert "admin.url" in views[-1]["connections_unknown"]

@@ -213,10 +213,10 @@ async def test_administration(login, topic, broker):
         assert (await admin.topic("made")).settings == {"retention.ms": "1000"}
         with pytest.raises(Refused, match="exists"):
             await admin.create_topic("made")
-        assert "made" in [one.name for one in await admin.topics()]
+        assert "made" in [topic.name for topic in await admin.topics()]
         await admin.delete_topic("made")
         await admin.put_user("eve", "pw")
-        assert "eve" in [one.user for one in await admin.users()]
+        assert "eve" in [user.user for user in await admin.users()]
         with pytest.raises(ClientFailed, match=r"admin\.url is missing"):
             await admin.tokens()
     with sync.Producer(**login) as producer:

@@ -122,5 +122,5 @@ def test_librdkafka_works_under_sasl_until_its_certificate_ends(
         if time.time() < end - 0.05:
             assert errors == []
     assert answers.count(None) > 50
-    assert {one.code() for one in errors} <= {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN}
+    assert {error.code() for error in errors} <= {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN}
     assert errors, "nobody gets in with a certificate that has ended"

@@ -68,19 +68,19 @@ async def test_what_kafka_has_no_words_for(login, place) -> None:
         await admin.revoke("shipping", "user:ann")
         assert not (await admin.explain("User:ann", "produce", "topic:orders"))["allowed"]
         await admin.set_quota({"user": "ann"}, producer_byte_rate=1000)
-        assert any("producer_byte_rate" in one["values"] for one in await admin.quotas())
+        assert any("producer_byte_rate" in quota["values"] for quota in await admin.quotas())
         await admin.set_quota({"user": "ann"}, producer_byte_rate=None)
         assert not await admin.quotas()
-        assert {"admin", "shipping"} <= {one["name"] for one in await admin.roles()}
+        assert {"admin", "shipping"} <= {role["name"] for role in await admin.roles()}
         await admin.delete_role("shipping")
         assert await admin.policies() == []
-        assert any("role_change" in one.values() for one in await admin.audit())
+        assert any("role_change" in item.values() for item in await admin.audit())
         made = await admin.create_token("ci", lives=timedelta(hours=1))
         async with Producer(token=made["token"], **place) as producer:
             assert (await producer.send("orders", b"by token")).offset == 0
         newer = await admin.rotate_token(made["info"]["id"])
         await admin.revoke_token(newer["info"]["id"])
-        assert [one["state"] for one in await admin.tokens()] == ["revoked"]
+        assert [token["state"] for token in await admin.tokens()] == ["revoked"]
         with pytest.raises(NotAllowed):
             async with Producer(token=newer["token"], **place) as producer:
                 await producer.send("orders", b"x")

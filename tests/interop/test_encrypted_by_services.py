@@ -215,7 +215,7 @@ def test_a_topic_is_shredded_as_far_as_the_service_confirms(broker: ShippedBroke
     assert second != first
     made = keys.json("shred", "--topic", "gone", "--yes", "--certificate", "c.json")
     assert keys.current_kek() not in (first, second)
-    states = {one["key_id"]: one["state"] for one in keys.json("list")["keys"]}
+    states = {key["key_id"]: key["state"] for key in keys.json("list")["keys"]}
     if service.section["encryption"]["key_source"] == "vault":
         assert (made["state"], made["pending_until"]) == ("complete", None)
         assert states[first] == states[second] == "destroyed"

@@ -37,7 +37,16 @@ class Member:
     def __init__(self, kcat: str, properties: Path, group: str, topic: str, output: Path) -> None:
         self._output, self._errors = output.with_suffix(".out"), output.with_suffix(".err")
         settings = ("session.timeout.ms=6000", "heartbeat.interval.ms=200", "auto.offset.reset=earliest")
-        arguments = [kcat, "-F", str(properties), "-u", *(f"-X{one}" for one in settings), "-G", group, topic]
+        arguments = [
+            kcat,
+            "-F",
+            str(properties),
+            "-u",
+            *(f"-X{setting}" for setting in settings),
+            "-G",
+            group,
+            topic,
+        ]
         with self._output.open("wb") as out, self._errors.open("wb") as err:
             self._process = subprocess.Popen(arguments, stdout=out, stderr=err, stdin=subprocess.DEVNULL)
 
@@ -120,7 +129,7 @@ def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker,
         kcat,
         "-F",
         str(properties),
-        *(f"-X{one}" for one in settings),
+        *(f"-X{setting}" for setting in settings),
         "-E",
         "-P",
         "-t",

@@ -83,7 +83,7 @@ class TestMoto(Conformance):
         assert not destruction.complete and destruction.until_ms is not None
         days = (destruction.until_ms / 1000 - time.time()) / 86_400
         assert 6.9 < days < 7.1
-        assert [one.state for one in provider.describe("")][-2:] == ["pending-destruction", "enabled"]
+        assert [item.state for item in provider.describe("")][-2:] == ["pending-destruction", "enabled"]
         assert provider.unwrap(new, CONTEXT) == PLAIN
 
 

@@ -101,10 +101,10 @@ def first_error(conf: dict[str, Any], seconds_max: float = 20.0) -> KafkaError:
     seen: list[KafkaError] = []
     producer = Producer(conf | {"error_cb": seen.append})
     deadline = time.monotonic() + seconds_max
-    while not any(one.code() == KafkaError._AUTHENTICATION for one in seen):
+    while not any(item.code() == KafkaError._AUTHENTICATION for item in seen):
         assert time.monotonic() < deadline, seen
         producer.poll(0.1)
-    return next(one for one in seen if one.code() == KafkaError._AUTHENTICATION)
+    return next(item for item in seen if item.code() == KafkaError._AUTHENTICATION)
 
 
 def test_librdkafka_with_its_own_oidc(

@@ -132,7 +132,7 @@ def test_the_broker_never_has_the_text(broker: tuple[Broker, Path], service: Con
     consumer.subscribe(["orders", "customers"])
     with Payloads(service("consumer"), fields=FIELDS) as payloads:
         messages = consumer.consume(20, SECONDS_MAX)
-        opened = [payloads.open(one.topic(), one.value(), one.headers()) for one in messages]
+        opened = [payloads.open(message.topic(), message.value(), message.headers()) for message in messages]
         order = next(message for message in messages if message.topic() == "orders")
         with pytest.raises(PayloadDamaged):
             payloads.open("news", order.value(), order.headers())

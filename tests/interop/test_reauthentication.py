@@ -85,14 +85,18 @@ def test_librdkafka_renews_on_the_live_connection(tmp_path: Path) -> None:
             }
         )
         deadline = time.monotonic() + 60
-        while max((logins(one) for one in statistics.values()), default=0) < 1 + RENEWALS:
+        while max((logins(statistic) for statistic in statistics.values()), default=0) < 1 + RENEWALS:
             assert time.monotonic() < deadline, statistics
             producer.produce(topic, b"v", on_delivery=lambda error, _: delivered.append(error))
             producer.poll(0.02)
         assert producer.flush(20) == 0
         assert total(broker, "rivven_authentications_total") > RENEWALS
-        assert {name: one["disconnects"] for name, one in statistics.items() if one["disconnects"]} == {}
-        assert max(one["connects"] for one in statistics.values()) == 1
+        assert {
+            name: statistic["disconnects"]
+            for name, statistic in statistics.items()
+            if statistic["disconnects"]
+        } == {}
+        assert max(statistic["connects"] for statistic in statistics.values()) == 1
     assert failures == []
     assert set(delivered) == {None}
 

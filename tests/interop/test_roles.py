@@ -263,11 +263,11 @@ def test_explain_names_rules_remedies_and_denials(world: World) -> None:
     own = json.loads(world.cli(*question, account=account))
     assert (own["principal"], own["allowed"]) == ("user:asker", False)
     (operation,) = own["operations"]
-    assert {one["engine"]: one["verdict"] for one in operation["verdicts"]} == {
+    assert {verdict["engine"]: verdict["verdict"] for verdict in operation["verdicts"]} == {
         "acl": "no opinion",
         "rbac": "no opinion",
     }
-    remedies = {one["kind"]: one["command"] for one in operation["remedies"]}
+    remedies = {remedy["kind"]: remedy["command"] for remedy in operation["remedies"]}
     assert remedies["role"] == "rivven role grant producer user:asker"
     world.cli(*remedies["acl"].removeprefix("rivven ").split())
     assert world.produce(account, "orders-1") is None, "the advice is true"
@@ -279,7 +279,7 @@ def test_explain_names_rules_remedies_and_denials(world: World) -> None:
     try:
         denied = json.loads(world.cli(*question, account=account))["operations"][0]
         assert denied["rule"] == "DENY WRITE on TOPIC prefixed 'orders-' for User:* from *"
-        assert [one["rule"] for one in denied["denials"]] == [denied["rule"]]
+        assert [denial["rule"] for denial in denied["denials"]] == [denied["rule"]]
         assert denied["remedies"] == []
     finally:
         world.cli("acl", "remove", "--principal", "user:*", "--resource", "topic:orders-*", "--yes")
@@ -294,7 +294,7 @@ def test_who_can_and_show(world: World) -> None:
     world.user("reader")
     world.cli("role", "grant", "consumer", "user:reader", "group:analysts")
     holders = json.loads(world.cli("authz", "who-can", "consume", "topic:invoices", "-o", "json"))
-    found = {one["principal"]: one["decided_by"] for one in holders["holders"]}
+    found = {holder["principal"]: holder["decided_by"] for holder in holders["holders"]}
     assert found["user:admin"] == "super-users"
     assert found["user:reader"] == "rbac"
     assert found["group:analysts"] == "rbac"
@@ -302,7 +302,7 @@ def test_who_can_and_show(world: World) -> None:
     assert "user:*" not in found
     shown = json.loads(world.cli("authz", "show", "user:reader", "-o", "json"))
     assert shown["roles"] == ["consumer"]
-    assert {(one["operation"], one["resource"]) for one in shown["effects"]} >= {
+    assert {(effect["operation"], effect["resource"]) for effect in shown["effects"]} >= {
         ("READ", "topic:*"),
         ("READ", "group:*"),
     }

@@ -47,7 +47,7 @@ def certificates(keys: KeysCommand) -> list[dict[str, Any]]:
 
 def rewritten(keys: KeysCommand) -> list[str]:
     """Topics whose re-encryption is finished."""
-    return [one["topic"] for one in keys.web.get("/v1/keys/reencryption").json["items"] if one["finished"]]
+    return [item["topic"] for item in keys.web.get("/v1/keys/reencryption").json["items"] if item["finished"]]
 
 
 def test_a_denied_destruction_is_in_nobodys_way_and_ends_with_the_denial(
@@ -111,7 +111,7 @@ def test_a_living_key_that_is_not_found_is_never_certified_as_destroyed(
         [made] = until(lambda: certificates(keys))
         assert (made["state"], server.keys[old].state) == ("pending", "PendingDeletion")
         server.hidden.add(old)
-        assert [one["state"] for one in certificates(keys)] == ["pending"]
+        assert [certificate["state"] for certificate in certificates(keys)] == ["pending"]
 
 
 def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
@@ -141,13 +141,17 @@ def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
 
         owner.cancel_key_deletion(KeyId=kek.rpartition("/")[2])
         broker.restart()
-        [problem] = until(lambda: [one["problem"] for one in certificates(keys) if one["problem"]])
+        [problem] = until(
+            lambda: [certificate["problem"] for certificate in certificates(keys) if certificate["problem"]]
+        )
         assert kek in problem and "called off" in problem
         assert metric(broker, "rivven_erasures_called_off") == 1
 
         moto.forget()
         alias()
-        [made] = until(lambda: [one for one in certificates(keys) if one["completes"]])
+        [made] = until(
+            lambda: [certificate for certificate in certificates(keys) if certificate["completes"]]
+        )
         assert (made["completes"], made["state"]) == (first["certificate_id"], "complete")
         keys("certificate", made["id"], "second.json")
         (broker.directory / "public.pem").write_text(
@@ -155,5 +159,5 @@ def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
         )
         shown = keys.json("verify-certificate", "second.json", "--public-key", "public.pem")
         assert shown["valid"] and shown["topic"]["name"] == "gone"
-        assert all(one["destroyed"] for one in shown["key_encryption_keys"])
+        assert all(key["destroyed"] for key in shown["key_encryption_keys"])
         until(lambda: metric(broker, "rivven_erasures_pending") == 0)

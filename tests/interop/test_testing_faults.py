@@ -252,7 +252,7 @@ def test_the_disk_is_full(broker: Broker) -> None:
     assert produced(broker) is None
     with broker.full_disk():
         assert produced(broker, retries=0).code() == KafkaError.KAFKA_STORAGE_ERROR
-        assert [one.value for one in broker.records("t")] == [b"x"]
+        assert [record.value for record in broker.records("t")] == [b"x"]
     assert produced(broker, retries=0) is None
 
 

@@ -52,7 +52,7 @@ def stored(broker: ShippedBroker, topic: str) -> list[bytes]:
     found: list[bytes] = []
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while len(found) < len(VALUES) and time.monotonic() < deadline:
-        found += [one.value() or b"" for one in consumer.consume(500, 0.2) if one.error() is None]
+        found += [item.value() or b"" for item in consumer.consume(500, 0.2) if item.error() is None]
     consumer.close()
     return found
 

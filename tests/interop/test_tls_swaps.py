@@ -44,7 +44,9 @@ class Swapped:
         self.leaf.write(directory, "leaf")
         self.ca.write_bytes(self._root.pem)
         extra = {
-            "listeners": [{"name": one, "bind": "127.0.0.1:0", "protocol": "sasl_ssl"} for one in LISTENERS],
+            "listeners": [
+                {"name": listener, "bind": "127.0.0.1:0", "protocol": "sasl_ssl"} for listener in LISTENERS
+            ],
             "server": {
                 "tls": {"cert_path": str(directory / "leaf.crt"), "key_path": str(directory / "leaf.key")}
             },

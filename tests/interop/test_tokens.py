@@ -212,7 +212,7 @@ WAYS: list[Callable[[Connection, str, str, bytes], None]] = [
 ]
 PATIENT = (kafka_python_plain, kafka_python_bearer)
 """Refused or not, they try again until their time for a bootstrap is over."""
-way = pytest.mark.parametrize("way", WAYS, ids=lambda one: one.__name__)
+way = pytest.mark.parametrize("way", WAYS, ids=lambda item: item.__name__)
 
 
 # -- with them -----------------------------------------------------------------------------------------------
@@ -284,7 +284,11 @@ def test_a_revoked_token_closes_its_connections(owner: Tokens, broker: ShippedBr
 
     def live() -> list[Any]:
         sessions = admin.api.listing("/v1/sessions")
-        return [one for one in sessions if (one["credential"], one["mechanism"]) == ("token", "PLAIN")]
+        return [
+            session
+            for session in sessions
+            if (session["credential"], session["mechanism"]) == ("token", "PLAIN")
+        ]
 
     assert live()
     owner.revoke(made["info"]["id"])
@@ -316,7 +320,7 @@ def test_the_admin_api_takes_tokens_that_manage_none(owner: Tokens, broker: Ship
     made = owner.make()
     by_token = Tokens(broker, token=made["token"])
     assert by_token.api.get("/v1/whoami")["principal"] == f"User:{OWNER.user}"
-    assert made["info"]["id"] in {one["id"] for one in by_token.api.listing("/v1/tokens")}
+    assert made["info"]["id"] in {item["id"] for item in by_token.api.listing("/v1/tokens")}
     with pytest.raises(ClientFailed) as caught:
         by_token.make()
     assert caught.value.kind is FailureKind.DENIED
@@ -357,7 +361,7 @@ def test_the_command_line(
     Tokens.secrets += [made["token"], made["kafka_password"]]
     confluent_plain(broker.connection(), made["token"], topic, b"typed")
     assert [row.value for row in reference.read(topic)] == [b"typed"]
-    listed = {one["id"]: one for one in rivven("list", "--owner", f"user:{OWNER.user}")}[made["id"]]
+    listed = {item["id"]: item for item in rivven("list", "--owner", f"user:{OWNER.user}")}[made["id"]]
     assert (listed["name"], listed["scope"]) == ("typed", [scope])
     assert listed["last_used_from"] == "127.0.0.1"
     year_ms = listed["expires_at_ms"] - listed["issued_at_ms"]
@@ -370,8 +374,8 @@ def test_the_command_line(
     Tokens.secrets += [twin["token"], twin["kafka_password"]]
     assert "2 tokens are called" in rivven("revoke", "typed", "--yes", code=2)
     assert rivven("revoke", made["id"], "--yes") == {"revoked": made["id"]}
-    assert made["id"] not in {one["id"] for one in rivven("list")}
-    assert {one["state"] for one in rivven("list", "--all") if one["id"] == made["id"]} == {"revoked"}
+    assert made["id"] not in {item["id"] for item in rivven("list")}
+    assert {item["state"] for item in rivven("list", "--all") if item["id"] == made["id"]} == {"revoked"}
     assert "body.scope" in rivven("create", "--name", "x", "--scope", "topic:x:fly", code=16)
     assert "not '1 year'" in rivven("create", "--name", "x", "--ttl", "1 year", code=2)
     assert "not allowed" in rivven("create", "--name", "x", "--owner", "user:admin", code=12)
@@ -466,7 +470,7 @@ def test_kafkas_own_tool_manages_the_same_tokens(
     created = tool("--create", "--max-life-time-period", "-1", "--renewer-principal", "User:admin")
     token_id, secret = re.findall(r"^(\w{16})\s+(\S+=)\s", created, re.MULTILINE)[0]
     Tokens.secrets.append(secret)
-    listed = {one["id"]: one for one in owner.api.listing("/v1/tokens")}
+    listed = {item["id"]: item for item in owner.api.listing("/v1/tokens")}
     assert listed[token_id]["renewers"] == ["User:admin"]
     described = tool("--describe", "--owner-principal", f"User:{OWNER.user}")
     assert token_id in described

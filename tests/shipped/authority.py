@@ -41,7 +41,7 @@ class Issued:
 
     @property
     def ders(self) -> tuple[bytes, ...]:
-        return (self.der, *(one.public_bytes(serialization.Encoding.DER) for one in self.chain))
+        return (self.der, *(item.public_bytes(serialization.Encoding.DER) for item in self.chain))
 
     @property
     def pem(self) -> bytes:
@@ -99,7 +99,7 @@ class Authority:
         identifier = x509.SubjectKeyIdentifier.from_public_key(self.key.public_key())
         builder = builder.add_extension(identifier, critical=False)
         builder = builder.add_extension((issuer or self).key_identifier, critical=False)
-        if ca and not any(isinstance(one, x509.KeyUsage) for one, _ in extensions):
+        if ca and not any(isinstance(item, x509.KeyUsage) for item, _ in extensions):
             builder = builder.add_extension(key_usage(key_cert_sign=True, crl_sign=True), critical=True)
         for extension, critical in extensions:
             builder = builder.add_extension(extension, critical)
@@ -167,8 +167,8 @@ class Authority:
             .next_update(_moment(seconds))
             .add_extension(self.key_identifier, critical=False)
         )
-        for one in revoked:
-            entry = x509.RevokedCertificateBuilder().serial_number(one.certificate.serial_number)
+        for item in revoked:
+            entry = x509.RevokedCertificateBuilder().serial_number(item.certificate.serial_number)
             builder = builder.add_revoked_certificate(entry.revocation_date(_moment(begin)).build())
         for extension, critical in extensions:
             builder = builder.add_extension(extension, critical)
@@ -197,7 +197,7 @@ def rsa_key(bits: int = 2048) -> rsa.RSAPrivateKey:
 
 
 def pem_of(*certificates: x509.Certificate) -> bytes:
-    return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
+    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
 
 
 def _builder(

@@ -135,7 +135,7 @@ class TransitServer(ScriptedServer):
             if not key.min_encryption or first > min(key.min_decryption, key.min_encryption):
                 return 400, {"errors": ["minimum available version cannot be higher than minimum ..."]}
             key.min_available = first
-            key.versions = {version: one for version, one in key.versions.items() if version >= first}
+            key.versions = {version: item for version, item in key.versions.items() if version >= first}
         return 204, {}
 
     def _encrypt(self, key: Key, body: dict[str, Any]) -> tuple[int, object]:

@@ -37,8 +37,8 @@ def problems(made: dict[str, Any], described: dict[str, Any], profiles: list[str
     found = [f"{where}: {name} is unknown" for name in made.keys() - attributes.keys()]
     found += [
         f"{where}: {name} is missing"
-        for name, one in attributes.items()
-        if one.get("required") and name not in made and one.get("profile") in (None, *profiles)
+        for name, attribute in attributes.items()
+        if attribute.get("required") and name not in made and attribute.get("profile") in (None, *profiles)
     ]
     needed = described.get("constraints", {}).get("at_least_one")
     if needed and not made.keys() & set(needed):

@@ -64,7 +64,7 @@ def files() -> CrashFiles:
 def test_keyrings_open(files: CrashFiles, name: str) -> None:
     phrase = (lambda: PASSPHRASE) if name != "keyring" else None
     provider = KeyringFile(files, f"/{name}", phrase, never)
-    described = {one.key_id: (one.state, one.current, one.created_ms) for one in provider.describe("")}
+    described = {item.key_id: (item.state, item.current, item.created_ms) for item in provider.describe("")}
     assert list(described.values()) == [
         ("destroyed", False, 1_700_000_000_000),
         ("enabled", True, 1_700_000_000_000),

@@ -81,7 +81,7 @@ def test_groups_go_on_where_they_were(broker: ShippedBroker) -> None:
     admin = AdminClient(broker.connection().librdkafka())
     [answer] = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("billing")]).values()
     offsets = answer.result(SECONDS_MAX).topic_partitions
-    assert {(one.partition, one.offset, one.metadata or "") for one in offsets} == {
+    assert {(offset.partition, offset.offset, offset.metadata or "") for offset in offsets} == {
         (0, 17, "half way"),
         (1, 23, ""),
     }

@@ -33,7 +33,7 @@ def gone(released: Mapping[str, str], now: Mapping[str, set[str]]) -> list[str]:
 
 def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, set[str]]]:
     """Every command with its options."""
-    options = {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
+    options = {name for param in command.params for name in (*param.opts, *param.secondary_opts)}
     yield path or "rivven", options
     if isinstance(command, click.Group):
         context = click.Context(command)
@@ -48,7 +48,7 @@ def test_commands_and_options() -> None:
 
 
 def test_exit_codes() -> None:
-    assert RELEASED["exit_codes"].items() <= {one.name: int(one) for one in Exit}.items()
+    assert RELEASED["exit_codes"].items() <= {item.name: int(item) for item in Exit}.items()
 
 
 def test_keys_and_settings_of_the_configuration() -> None:

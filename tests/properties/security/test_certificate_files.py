@@ -68,8 +68,8 @@ def judge_all(der: bytes) -> None:
 
 def judge_list(pem: bytes) -> None:
     try:
-        for one in parse_crls(pem, NOW_MS):
-            one.is_of(AUTHORITY.certificate)
+        for crl in parse_crls(pem, NOW_MS):
+            crl.is_of(AUTHORITY.certificate)
     except UnusableCrl:
         pass
 

@@ -224,7 +224,7 @@ class Partition:
 
     def sources(self, segments: Sequence[ClosedSegment]) -> list[Source]:
         fields = source_fields(self.files, self.keys, TOPIC, 0, segments)
-        return [Source(*one) for one in fields]
+        return [Source(*field) for field in fields]
 
     # -- re-encrypting ---------------------------------------------------------------------------------------
 

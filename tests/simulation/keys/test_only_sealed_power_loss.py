@@ -123,9 +123,9 @@ class Life:
         found = self.broker.read_all()
         rest = found[len(site.promised) :]
         assert found[: len(site.promised)] == site.promised
-        assert rest == [bytes(one) for one in site.perhaps[: len(rest)]]
+        assert rest == [bytes(item) for item in site.perhaps[: len(rest)]]
         site.promised, site.perhaps = found, []
-        plain = any(one.stored_bytes and one.topic_key_id is None for one in log.segments_view())
+        plain = any(item.stored_bytes and item.topic_key_id is None for item in log.segments_view())
         marked = self.keys.only_sealed(TOPIC)
         assert not (plain and marked)
         site.seen["marked" if marked else "plain" if plain else "unmarked"] += 1
@@ -220,5 +220,5 @@ def test_the_lives_were_worth_it() -> None:
     """Every state was met, and most lives ended in the middle of something."""
     if SEEN:
         print(dict(SEEN))
-        assert min(SEEN[one] for one in ("marked", "plain", "unmarked", "re-encrypted")) > SEEDS // 10, SEEN
+        assert min(SEEN[item] for item in ("marked", "plain", "unmarked", "re-encrypted")) > SEEDS // 10, SEEN
         assert SEEN["cut"] > SEEDS, SEEN

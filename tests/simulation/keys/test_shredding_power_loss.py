@@ -78,7 +78,7 @@ class Site:
         self.wrapped_before = [stored.wrapped]
         old = tuple(OldKek("", kek.key_id) for kek in self.world.provider.describe(""))
         parts = (partition_of(0, False, ()),)
-        key_ids = tuple(one.hex() for one in stored.key_ids)
+        key_ids = tuple(item.hex() for item in stored.key_ids)
         return Erasure(ID, "c", GONE, "gone", "user:a", 1, "file", parts, key_ids, old, False)
 
 

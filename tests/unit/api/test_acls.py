@@ -69,7 +69,7 @@ async def test_rules_are_created_described_and_deleted(world: World, version: in
     ]
     request = m.DeleteAclsRequest(filters=[asked(operation=4), asked(resource_name_filter="ord")])
     answer = await world.call(DELETE, version, request)
-    assert [[one.resource_name for one in result.matching_acls] for result in answer.filter_results] == [
+    assert [[acl.resource_name for acl in result.matching_acls] for result in answer.filter_results] == [
         ["orders"],
         ["ord"],
     ]
@@ -127,7 +127,7 @@ async def test_filters_with_unknown_codes_are_refused(world: World, change: dict
     answer = await world.call(DESCRIBE, 3, asked(m.DescribeAclsRequest, **change))
     assert answer.error_code == ErrorCode.INVALID_REQUEST
     answer = await world.call(DELETE, 3, m.DeleteAclsRequest(filters=[asked(**change), asked()]))
-    assert [one.error_code for one in answer.filter_results] == [ErrorCode.INVALID_REQUEST, 0]
+    assert [result.error_code for result in answer.filter_results] == [ErrorCode.INVALID_REQUEST, 0]
 
 
 async def test_a_rule_works_as_soon_as_its_creation_is_answered(world: World) -> None:
@@ -136,9 +136,9 @@ async def test_a_rule_works_as_soon_as_its_creation_is_answered(world: World) ->
     await world.allow("ann", Operation.DESCRIBE)
     assert (await world.call(DESCRIBE, 3, request, user="ann")).error_code == 0
     answer = await world.call(CREATE, 3, m.CreateAclsRequest(creations=[rule(), rule("b")]), user="ann")
-    assert [one.error_code for one in answer.results] == [31, 31]
+    assert [result.error_code for result in answer.results] == [31, 31]
     answer = await world.call(DELETE, 3, m.DeleteAclsRequest(filters=[asked()]), user="ann")
-    assert [one.error_code for one in answer.filter_results] == [31]
+    assert [result.error_code for result in answer.filter_results] == [31]
     await world.allow("ann", Operation.ALTER)
     answer = await world.call(DELETE, 3, m.DeleteAclsRequest(filters=[asked()]), user="ann")
     assert len(answer.filter_results[0].matching_acls) == 2

@@ -86,7 +86,7 @@ async def test_without_a_stored_intent_the_handler_does_not_run() -> None:
         raise AssertionError("the handler must not run")
 
     answer = await call(world, dispatch(world, row(never)), request("a"))
-    assert [one.error_code for one in answer.topics] == [ErrorCode.POLICY_VIOLATION]
+    assert [topic.error_code for topic in answer.topics] == [ErrorCode.POLICY_VIOLATION]
 
 
 async def test_a_result_that_cannot_be_stored_does_not_change_the_answer() -> None:
@@ -98,7 +98,7 @@ async def test_a_result_that_cannot_be_stored_does_not_change_the_answer() -> No
         return m.CreateTopicsResponse(topics=[_Created(name="a")])
 
     answer = await call(world, dispatch(world, row(handler)), request("a"))
-    assert [one.error_code for one in answer.topics] == [0]
+    assert [topic.error_code for topic in answer.topics] == [0]
 
 
 async def test_what_is_denied_leaves_a_denial_and_no_intent() -> None:

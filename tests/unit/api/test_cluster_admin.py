@@ -55,15 +55,15 @@ async def test_log_dirs(world: World, version: int) -> None:
     (result,) = (await world.call(key, version, m.DescribeLogDirsRequest(topics=None))).results
     assert (result.error_code, result.log_dir) == (0, "/var/lib/rivven")
     sizes = {
-        (topic.name, one.partition_index): one.partition_size
+        (topic.name, partition.partition_index): partition.partition_size
         for topic in result.topics
-        for one in topic.partitions
+        for partition in topic.partitions
     }
     assert sizes == {("orders", 0): 0, ("orders", 1): 77, ("other", 0): 0}
     assert (result.total_bytes, result.usable_bytes) == ((1000, 400) if version >= 4 else (-1, -1))
     topic = m.DescribeLogDirsRequest.DescribableLogDirTopic(topic="orders", partitions=[1, 9])
     (result,) = (await world.call(key, version, m.DescribeLogDirsRequest(topics=[topic]))).results
-    assert [one.partition_index for one in result.topics[0].partitions] == [1]
+    assert [partition.partition_index for partition in result.topics[0].partitions] == [1]
     denied = await world.call(key, version, m.DescribeLogDirsRequest(topics=None), user="ann")
     assert denied.results == []
     assert denied.error_code == (31 if version >= 3 else 0)
@@ -86,13 +86,13 @@ async def test_an_election_is_never_needed(world: World, version: int) -> None:
     request = m.ElectLeadersRequest(topic_partitions=[asked])
     answer = await world.call(ApiKey.ELECT_LEADERS, version, request)
     (topic,) = answer.replica_election_results
-    assert [one.error_code for one in topic.partition_result] == [84, 3]
+    assert [item.error_code for item in topic.partition_result] == [84, 3]
     everything = await world.call(ApiKey.ELECT_LEADERS, version, m.ElectLeadersRequest(topic_partitions=None))
     assert (everything.error_code, everything.replica_election_results) == (0, [])
     denied = await world.call(ApiKey.ELECT_LEADERS, version, request, user="ann")
     if version == 0:
         (topic,) = denied.replica_election_results
-        assert [one.error_code for one in topic.partition_result] == [31, 31]
+        assert [item.error_code for item in topic.partition_result] == [31, 31]
     else:
         assert (denied.error_code, denied.replica_election_results) == (31, [])
 
@@ -113,7 +113,7 @@ async def test_reassignments(world: World) -> None:
     key = ApiKey.ALTER_PARTITION_REASSIGNMENTS
     answer = await world.call(key, 0, m.AlterPartitionReassignmentsRequest(topics=[topic]))
     assert (answer.error_code, answer.error_message) == (0, None)
-    assert [one.error_code for one in answer.responses[0].partitions] == [0, 85, 39, 39, 3]
+    assert [partition.error_code for partition in answer.responses[0].partitions] == [0, 85, 39, 39, 3]
     denied = await world.call(key, 0, m.AlterPartitionReassignmentsRequest(topics=[topic]), user="ann")
     assert (denied.error_code, denied.responses) == (31, [])
 
@@ -133,9 +133,9 @@ async def test_no_reassignment_is_under_way(world: World) -> None:
 async def test_every_producer_gets_its_own_id(world: World, version: int) -> None:
     request = m.InitProducerIdRequest(transactional_id=None)
     answers = [await world.call(ApiKey.INIT_PRODUCER_ID, version, request) for _ in range(3)]
-    assert [one.error_code for one in answers] == [0, 0, 0]
-    assert len({one.producer_id for one in answers}) == 3
-    assert {one.producer_epoch for one in answers} == {0}
+    assert [answer.error_code for answer in answers] == [0, 0, 0]
+    assert len({answer.producer_id for answer in answers}) == 3
+    assert {answer.producer_epoch for answer in answers} == {0}
 
 
 @pytest.mark.parametrize("version", [0, 5])
@@ -176,7 +176,7 @@ async def test_producers_of_a_partition(world: World) -> None:
     assert (state.last_timestamp, state.coordinator_epoch, state.current_txn_start_offset) == (1000, -1, -1)
     request = m.DescribeProducersRequest(topics=[topic])
     denied = await world.call(ApiKey.DESCRIBE_PRODUCERS, 0, request, user="ann")
-    assert [one.error_code for one in denied.topics[0].partitions] == [29, 29, 29]
+    assert [partition.error_code for partition in denied.topics[0].partitions] == [29, 29, 29]
 
 
 # -- partitions by pages -------------------------------------------------------------------------------------
@@ -201,7 +201,7 @@ async def pages(
         )
         found.append(
             [
-                (topic.name, topic.error_code, [one.partition_index for one in topic.partitions])
+                (topic.name, topic.error_code, [partition.partition_index for partition in topic.partitions])
                 for topic in answer.topics
             ]
         )

@@ -85,8 +85,10 @@ async def test_synonyms_and_documentation_come_when_asked_for(world: World) -> N
     await world.topic("orders", retention_ms="5000")
     found = await entries(world, TOPIC, "orders", include_synonyms=True, include_documentation=True)
     retention = found["retention.ms"]
-    assert [(one.name, one.value, one.source) for one in retention.synonyms] == [("retention.ms", "5000", 1)]
-    places = [(one.name, one.source) for one in found["segment.bytes"].synonyms]
+    assert [(synonym.name, synonym.value, synonym.source) for synonym in retention.synonyms] == [
+        ("retention.ms", "5000", 1)
+    ]
+    places = [(synonym.name, synonym.source) for synonym in found["segment.bytes"].synonyms]
     assert places == [("log.segment.bytes", 5)]
     assert all(entry.documentation for entry in found.values())
 
@@ -101,7 +103,7 @@ async def test_sources_follow_the_layers(world: World) -> None:
     assert (segment.value, segment.config_source) == ("8192", 3)
     await world.call(INCREMENT, 1, changing("1", ("log.segment.bytes", SET, "9000"), kind=BROKER))
     found = await entries(world, BROKER, "1", keys=["log.segment.bytes"], include_synonyms=True)
-    places = [(one.value, one.source) for one in found["log.segment.bytes"].synonyms]
+    places = [(synonym.value, synonym.source) for synonym in found["log.segment.bytes"].synonyms]
     assert places == [("9000", 2), ("8192", 3), ("4096", 4), ("1073741824", 5)]
 
 
@@ -120,7 +122,7 @@ async def test_the_broker_and_the_cluster_default(world: World) -> None:
     assert await entries(world, BROKER, "") == {}
     await world.call(INCREMENT, 1, changing("", ("log.retention.ms", SET, "7"), kind=BROKER))
     found = await entries(world, BROKER, "")
-    assert [(one.name, one.value, one.config_source) for one in found.values()] == [
+    assert [(item.name, item.value, item.config_source) for item in found.values()] == [
         ("log.retention.ms", "7", 3)
     ]
 
@@ -158,7 +160,7 @@ async def test_each_resource_is_authorised_by_its_type(world: World) -> None:
 async def test_alter_replaces_everything_and_the_log_works_by_it(world: World, version: int) -> None:
     await world.topic("orders", retention_ms="5000")
     answer = await world.call(ALTER, version, replacing("orders", segment_bytes="4096"))
-    assert [one.error_code for one in answer.responses] == [0]
+    assert [response.error_code for response in answer.responses] == [0]
     assert world.metadata.image.topics["orders"].configs == {"segment.bytes": "4096"}
     assert world.replicas.partition("orders", 0).log.config.segment_bytes == 4096
     assert world.replicas.partition("orders", 0).log.config.retention_ms == 604_800_000
@@ -174,7 +176,7 @@ async def test_incremental_changes(world: World, version: int) -> None:
         ("retention.ms", DELETE, None),
     )
     answer = await world.call(INCREMENT, version, request)
-    assert [one.error_code for one in answer.responses] == [0]
+    assert [response.error_code for response in answer.responses] == [0]
     assert world.metadata.image.topics["orders"].configs == {
         "segment.bytes": "4096",
         "cleanup.policy": "delete,compact",
@@ -186,7 +188,7 @@ async def test_incremental_changes(world: World, version: int) -> None:
 async def test_kafkas_own_settings_are_kept_and_told_as_given(world: World) -> None:
     await world.topic("orders")
     answer = await world.call(INCREMENT, 1, changing("orders", ("segment.jitter.ms", SET, "0")))
-    assert [one.error_code for one in answer.responses] == [0]
+    assert [response.error_code for response in answer.responses] == [0]
     found = await entries(world, TOPIC, "orders", keys=["segment.jitter.ms", "remote.storage.enable"])
     said = {name: (entry.value, entry.config_source) for name, entry in found.items()}
     assert said == {"segment.jitter.ms": ("0", 1), "remote.storage.enable": ("false", 5)}
@@ -200,7 +202,7 @@ async def test_validate_only_changes_nothing(world: World, key: ApiKey) -> None:
         if key == ALTER
         else changing("orders", ("retention.ms", SET, "1"), validate_only=True)
     )
-    assert [one.error_code for one in (await world.call(key, 1, request)).responses] == [0]
+    assert [response.error_code for response in (await world.call(key, 1, request)).responses] == [0]
     assert not world.metadata.image.topics["orders"].configs
 
 
@@ -209,7 +211,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
     found = await entries(world, TOPIC, "orders", 1)
     settings = {name.replace(".", "_"): entry.value for name, entry in found.items()}
     answer = await world.call(ALTER, 1, replacing("orders", **{**settings, "retention_ms": "6000"}))
-    assert [one.error_code for one in answer.responses] == [0]
+    assert [response.error_code for response in answer.responses] == [0]
     assert world.metadata.image.topics["orders"].configs["retention.ms"] == "6000"
 
 
@@ -254,11 +256,11 @@ async def test_altering_is_authorised_by_resource(world: World) -> None:
     request = changing("orders", ("retention.ms", SET, "1"))
     request.resources += changing("1", ("log.retention.ms", SET, "1"), kind=BROKER).resources
     answer = await world.call(INCREMENT, 1, request, user="ann")
-    assert [one.error_code for one in answer.responses] == [29, 31]
+    assert [response.error_code for response in answer.responses] == [29, 31]
     await world.allow("ann", Operation.ALTER_CONFIGS, ResourceType.TOPIC, "orders")
     await world.allow("ann", Operation.ALTER_CONFIGS)
     answer = await world.call(INCREMENT, 1, request, user="ann")
-    assert [one.error_code for one in answer.responses] == [0, 0]
+    assert [response.error_code for response in answer.responses] == [0, 0]
 
 
 # -- listing -------------------------------------------------------------------------------------------------
@@ -270,12 +272,12 @@ async def test_what_has_settings_is_listed(world: World) -> None:
     answer = await world.call(key, 0, m.ListConfigResourcesRequest())
     assert (answer.error_code, answer.config_resources) == (0, [])  # v0 asks for client metrics
     answer = await world.call(key, 1, m.ListConfigResourcesRequest())
-    assert {(one.resource_type, one.resource_name) for one in answer.config_resources} == {
+    assert {(resource.resource_type, resource.resource_name) for resource in answer.config_resources} == {
         (TOPIC, "orders"),
         (BROKER, "1"),
     }
     answer = await world.call(key, 1, m.ListConfigResourcesRequest(resource_types=[TOPIC, METRICS]))
-    assert [one.resource_name for one in answer.config_resources] == ["orders"]
+    assert [resource.resource_name for resource in answer.config_resources] == ["orders"]
     answer = await world.call(key, 1, m.ListConfigResourcesRequest(resource_types=[3]))
     assert answer.error_code == ErrorCode.UNSUPPORTED_VERSION
     answer = await world.call(key, 1, m.ListConfigResourcesRequest(), user="ann")

@@ -38,13 +38,13 @@ async def alter(
 ) -> dict[str, int]:
     request = m.AlterUserScramCredentialsRequest(upsertions=list(upsertions), deletions=list(deletions))
     answer = await world.call(ALTER, 0, request, user=user)
-    assert all(bool(one.error_message) == bool(one.error_code) for one in answer.results)
-    return {one.user: one.error_code for one in answer.results}
+    assert all(bool(result.error_message) == bool(result.error_code) for result in answer.results)
+    return {result.user: result.error_code for result in answer.results}
 
 
 async def describe(world: World, *users: str, user: str = "admin") -> Any:
     name = m.DescribeUserScramCredentialsRequest.UserName
-    request = m.DescribeUserScramCredentialsRequest(users=[name(name=one) for one in users] or None)
+    request = m.DescribeUserScramCredentialsRequest(users=[name(name=user) for user in users] or None)
     return await world.call(DESCRIBE, 0, request, user=user)
 
 
@@ -75,7 +75,7 @@ async def test_names_that_would_mean_something_else_are_no_users(world: World) -
 async def test_named_users(world: World) -> None:
     await alter(world, [upsertion("ann")])
     answer = await describe(world, "ann", "nobody", "twice", "twice")
-    assert {one.user: one.error_code for one in answer.results} == {
+    assert {result.user: result.error_code for result in answer.results} == {
         "ann": 0,
         "nobody": ErrorCode.RESOURCE_NOT_FOUND,
         "twice": ErrorCode.DUPLICATE_RESOURCE,
@@ -116,7 +116,9 @@ async def test_users_of_the_file_are_described_and_changed_by_nobody(world: Worl
     )
     assert await alter(world, [upsertion("ann")]) == {"ann": 0}
     answer = await describe(world)
-    assert {one.user: [info.iterations for info in one.credential_infos] for one in answer.results} == {
+    assert {
+        result.user: [info.iterations for info in result.credential_infos] for result in answer.results
+    } == {
         "ann": [4096],
         "fred": [8192],
     }

@@ -183,7 +183,7 @@ async def test_denied_items_are_taken_out_before_and_answered_after() -> None:
     call = made.accept(session(), frame(ApiKey.DELETE_RECORDS, 2, request))
     _, response = decode(ApiKey.DELETE_RECORDS, 2, made.encode(call, await made.perform(call)))
     assert seen == ["mine"]
-    assert [one.name for one in response.topics] == ["mine", "theirs"]
+    assert [topic.name for topic in response.topics] == ["mine", "theirs"]
     assert response.throttle_time_ms == ErrorCode.TOPIC_AUTHORIZATION_FAILED
     assert observer.denials == [ApiKey.DELETE_RECORDS]
 

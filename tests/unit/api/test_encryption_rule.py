@@ -57,7 +57,7 @@ async def test_without_keys_no_topic_is_told_that_it_is_encrypted(
     wanted = creation(new("t", **{setting: " True "}), new("fine"), validate_only=validate_only)
     answer = await world.call(CREATE, 7, wanted)
     assert codes(answer.topics) == {"t": REFUSED, "fine": 0}
-    refused = next(one for one in answer.topics if one.name == "t")
+    refused = next(topic for topic in answer.topics if topic.name == "t")
     assert "this broker has no keys" in refused.error_message
     assert "t" not in world.metadata.image.topics
     await world.topic("u")

@@ -247,7 +247,7 @@ async def test_an_id_hides_what_one_may_not_describe(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
-    hidden, unknown = [await entry_by_id(fetched, one) for one in (partition.topic_id, uuid4())]
+    hidden, unknown = [await entry_by_id(fetched, item) for item in (partition.topic_id, uuid4())]
     assert hidden == unknown
     assert hidden.error_code == E.UNKNOWN_TOPIC_ID
     assert len(fetched.refused) == 1, "the metrics tell one from the other"

@@ -71,7 +71,9 @@ async def test_old_joins_become_members_at_once(world: Coordination, version: in
     answer = await world.join(version)
     assert (answer.error_code, answer.generation_id, answer.protocol_name) == (0, 1, "range")
     assert answer.leader == answer.member_id and answer.member_id.startswith("app-")
-    assert [(one.member_id, one.metadata) for one in answer.members] == [(answer.member_id, b"\0\1meta\xff")]
+    assert [(member.member_id, member.metadata) for member in answer.members] == [
+        (answer.member_id, b"\0\1meta\xff")
+    ]
 
 
 @pytest.mark.parametrize("version", [4, 9])
@@ -138,7 +140,7 @@ async def test_new_leaves_name_many(world: Coordination, version: int) -> None:
     )
     answer = await world.call(version, request)
     assert answer.error_code == 0
-    assert [(one.member_id, one.group_instance_id, one.error_code) for one in answer.members] == [
+    assert [(member.member_id, member.group_instance_id, member.error_code) for member in answer.members] == [
         (joined.member_id, None, 0),
         ("", "i", ErrorCode.UNKNOWN_MEMBER_ID),
     ]

@@ -40,7 +40,7 @@ def test_it_lives_among_the_sessions_and_ends_once() -> None:
     session.become(Authenticated(Principal("User", "alice")), "PLAIN")
     assert list(sessions.all()) == [session]
     session.certificate = Credential("certificate", "f")
-    assert [one.kind for one in session.credentials] == ["none", "certificate"]
+    assert [credential.kind for credential in session.credentials] == ["none", "certificate"]
     sessions.validators.append(lambda _, credential: "f is over" if credential.id == "f" else None)
     assert sessions.recheck() == 1
     sessions.recheck()

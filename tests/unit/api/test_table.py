@@ -53,7 +53,7 @@ def test_the_failure_answer_of_a_split_row_names_every_item() -> None:
     row = Row(ApiKey.DELETE_GROUPS, (split,), _handler)
     request = m.DeleteGroupsRequest(groups_names=["a", "b"])
     answer = row.failure(request, 2, ErrorCode.UNKNOWN_SERVER_ERROR)
-    assert [(one.group_id, one.error_code) for one in answer.results] == [("a", -1), ("b", -1)]
+    assert [(result.group_id, result.error_code) for result in answer.results] == [("a", -1), ("b", -1)]
 
 
 def test_items_of_a_null_list_are_none() -> None:

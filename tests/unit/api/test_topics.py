@@ -61,7 +61,7 @@ async def test_a_created_topic_is_hosted_when_the_answer_arrives(world: World, v
     assert result.topic_id == (topic.topic_id if version >= 7 else NULL_UUID)
     if version >= 5:
         assert (result.num_partitions, result.replication_factor) == (3, 1)
-        settings = {one.name: (one.value, one.config_source) for one in result.configs}
+        settings = {config.name: (config.value, config.config_source) for config in result.configs}
         assert settings["retention.ms"] == ("5000", 1)
         assert settings["cleanup.policy"] == ("delete", 5)
 
@@ -159,7 +159,7 @@ async def test_deletion_by_name(world: World, version: int) -> None:
     topic = await world.topic("orders")
     answer = await world.call(DELETE, version, deletion(version, "orders", "nothing"))
     assert codes(answer.responses) == {"orders": 0, "nothing": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
-    deleted = next(one for one in answer.responses if one.error_code == 0)
+    deleted = next(response for response in answer.responses if response.error_code == 0)
     assert deleted.topic_id == (topic.topic_id if version >= 6 else NULL_UUID)
     assert not world.metadata.image.topics
 
@@ -170,7 +170,7 @@ async def test_deletion_by_id(world: World) -> None:
     stranger = UUID(int=99)
     request = m.DeleteTopicsRequest(topics=[state(topic_id=topic.topic_id), state(topic_id=stranger)])
     answer = await world.call(DELETE, 6, request)
-    assert {(one.topic_id, one.name, one.error_code) for one in answer.responses} == {
+    assert {(response.topic_id, response.name, response.error_code) for response in answer.responses} == {
         (topic.topic_id, "orders", 0),
         (stranger, None, ErrorCode.UNKNOWN_TOPIC_ID),
     }
@@ -191,7 +191,7 @@ async def test_contradictory_and_repeated_deletions(world: World) -> None:
         ]
     )
     answer = await world.call(DELETE, 6, request)
-    assert [one.error_code for one in answer.responses].count(ErrorCode.INVALID_REQUEST) == 4
+    assert [response.error_code for response in answer.responses].count(ErrorCode.INVALID_REQUEST) == 4
     assert list(world.metadata.image.topics) == ["orders"]
 
 
@@ -206,7 +206,9 @@ async def test_an_id_one_may_not_describe_looks_like_one_that_does_not_exist(wor
     assert "secret" not in (by_id.error_message or "")
     await world.allow("ann", Operation.DESCRIBE, ResourceType.TOPIC, "secret")
     answer = await world.call(DELETE, 6, request, user="ann")
-    assert [one.error_code for one in answer.responses] == [ErrorCode.TOPIC_AUTHORIZATION_FAILED] * 2
+    assert [response.error_code for response in answer.responses] == [
+        ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    ] * 2
     await world.allow("ann", Operation.DELETE)  # on the cluster
     answer = await world.call(DELETE, 6, deletion(6, "secret"), user="ann")
     assert codes(answer.responses) == {"secret": 0}
@@ -292,7 +294,7 @@ async def test_records_are_deleted_up_to_an_offset_or_the_high_watermark(
         world.replicas.partition("orders", index).high_watermark = 10
     request = shrinking("orders", (0, 4), (1, -1), (2, 11), (3, -2), (9, 1))
     (topic,) = (await world.call(SHRINK, version, request)).topics
-    assert [(one.low_watermark, one.error_code) for one in topic.partitions] == [
+    assert [(partition.low_watermark, partition.error_code) for partition in topic.partitions] == [
         (4, 0),
         (10, 0),
         (-1, ErrorCode.OFFSET_OUT_OF_RANGE),

@@ -25,8 +25,8 @@ async def test_every_key_that_signed_stays_listed_and_the_trail_intact(tmp_path:
     [first] = await signing.public_keys()
     second, third = await asyncio.gather(signing.rotate(), signing.rotate())
     shown = await signing.public_keys()
-    assert shown[0] == third and {one.key_id for one in shown[1:]} == {first.key_id, second.key_id}
-    assert [one.current for one in shown] == [True, False, False]
+    assert shown[0] == third and {item.key_id for item in shown[1:]} == {first.key_id, second.key_id}
+    assert [item.current for item in shown] == [True, False, False]
     assert AuditSigning(made(config(tmp_path)), secrets)._public_keys() == shown, "a restart changes nothing"
     await trail.close()
     directory = tmp_path / "audit"
@@ -41,7 +41,7 @@ async def test_every_key_that_signed_stays_listed_and_the_trail_intact(tmp_path:
 async def test_the_first_key_is_made_once_however_many_ask(tmp_path: Path) -> None:
     signing = AuditSigning(made(config(tmp_path)), kept(tmp_path))
     found = await asyncio.gather(*(signing.public_keys() for _ in range(4)))
-    assert len({one.key_id for [one] in found}) == 1
+    assert len({item.key_id for [item] in found}) == 1
 
 
 @pytest.mark.parametrize("content", [b"", b"no key"], ids=["empty", "text"])

@@ -378,7 +378,7 @@ async def test_keys_of_removed_topics_are_destroyed_and_those_of_a_newer_copy_ke
     kept, removed, unknown = uuid4(), uuid4(), uuid4()
     await keys.topic_keys.prepare({kept: "", removed: "", unknown: ""})
     await keys.forget_removed({removed}, [kept])
-    assert {one.topic_id for one in keys.topic_keys.wrapped()} == {kept, unknown}
+    assert {item.topic_id for item in keys.topic_keys.wrapped()} == {kept, unknown}
     assert str(unknown) in caplog.text and str(kept) not in caplog.text
 
 

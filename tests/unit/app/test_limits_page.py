@@ -71,7 +71,9 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
     known = limits_of_the_code()
     named = {limit.source for limit in ROWS if ":" in limit.source}
     assert {source for source in named if not source.startswith("rivven_keys.")} <= known
-    missing = {one for one in known - named if not any(fnmatch(one, pattern) for pattern in REFUSES_NOBODY)}
+    missing = {
+        item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)
+    }
     assert not missing, "add them to rivven/app/limits_page.py, or say why they refuse nobody"
 
 

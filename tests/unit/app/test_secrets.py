@@ -31,7 +31,7 @@ def test_is_made_once_private_and_kept(tmp_path: Path, key_of: Callable[[Secrets
 
 
 def test_differs_between_uses_and_data_directories(tmp_path: Path) -> None:
-    keys = {make(secrets_in(tmp_path / one)) for make in (decoy_key, token_key) for one in ("a", "b")}
+    keys = {make(secrets_in(tmp_path / item)) for make in (decoy_key, token_key) for item in ("a", "b")}
     assert len(keys) == 4
 
 

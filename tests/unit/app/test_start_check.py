@@ -48,7 +48,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 def config(directory: Path, pair: dict[str, str], keys: dict[str, Any]) -> Config:
     def named(value: Any) -> Any:
         if isinstance(value, dict):
-            return {key: named(one) for key, one in value.items()}
+            return {key: named(item) for key, item in value.items()}
         return value.replace("{d}", str(directory)) if isinstance(value, str) else value
 
     return Config.model_validate(
@@ -88,7 +88,7 @@ def test_everything_is_told_at_once(tmp_path: Path, pair: dict[str, str]) -> Non
     wrong = config(
         tmp_path, pair | {"cert_path": str(tmp_path / "none")}, {"auth": {"users_file": "{d}/none"}}
     )
-    assert [str(one.reason).partition(":")[0] for one in start_problems(wrong)] == [
+    assert [str(problem.reason).partition(":")[0] for problem in start_problems(wrong)] == [
         "server.tls.cert_path",
         "auth.users_file",
     ]

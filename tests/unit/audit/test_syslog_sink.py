@@ -129,11 +129,11 @@ def test_a_long_line_goes_in_parts_that_every_server_takes(name: str) -> None:
         *parts, last = server.wait_for(len(parts) + 2)
     assert all(len(part) <= 8192 for part in parts)
     read = [json.loads(found[4]) for part in parts if (found := HEADER.fullmatch(part))]
-    assert "".join(one["text"] for one in read).encode() == sent[0].data
-    assert [one["part"] for one in read] == list(range(1, len(parts) + 1))
-    for one in read:
-        assert (one["parts"], one["sequence"], one["principal"]) == (len(parts), 0, "user:alice")
-        assert (one["event_type"], one["result"]) == ("key_change", "failure")
+    assert "".join(item["text"] for item in read).encode() == sent[0].data
+    assert [item["part"] for item in read] == list(range(1, len(parts) + 1))
+    for item in read:
+        assert (item["parts"], item["sequence"], item["principal"]) == (len(parts), 0, "user:alice")
+        assert (item["event_type"], item["result"]) == ("key_change", "failure")
     made.close()
     server.close()
 

@@ -88,7 +88,7 @@ def test_a_topic_that_takes_nothing_is_a_failure() -> None:
     store.failure = None
     made.write(lines(1), False, heard.append)
     store.callbacks[0](StorageFailed("gone"))
-    assert [type(one) for one in heard] == [SinkFailed, SinkFailed]
+    assert [type(item) for item in heard] == [SinkFailed, SinkFailed]
 
 
 def test_nothing_to_write_is_done() -> None:

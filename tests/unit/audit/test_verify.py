@@ -121,7 +121,9 @@ def test_a_short_chain_written_anew_without_any_signature_is_a_finding() -> None
 def test_minutes_without_a_signature_are_a_finding() -> None:
     assert verify(lines(40, every=5, apart_ms=30_000)).intact
     forged = verify(lines(40, every=100, apart_ms=30_000))
-    assert [(one.line, one.reason) for one in forged.findings] == [(12, "no signature for more than 300 s")]
+    assert [(finding.line, finding.reason) for finding in forged.findings] == [
+        (12, "no signature for more than 300 s")
+    ]
 
 
 def test_a_crash_and_a_start_after_hours_are_no_finding() -> None:
@@ -141,7 +143,7 @@ def test_a_record_of_a_removal_that_is_not_signed_removes_nothing() -> None:
     details = {"removed_below": 12, "last_hash": last["previous"]}
     chain = Chain(Head(24, line_hash(made[-1])))
     forged = chain.append(AuditEvent("audit", "retention", "file:audit.log", details=details), 2000).data
-    reasons = [one.reason for one in verify([*made[12:], forged]).findings]
+    reasons = [finding.reason for finding in verify([*made[12:], forged]).findings]
     assert reasons == [
         "the record of a removal is not signed",
         "the lines below 12 are missing, and no record says that they were removed",

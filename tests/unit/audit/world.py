@@ -120,13 +120,17 @@ async def file_world(
         SinkQueue("file", ThreadDelivery("file", sink, threads), threads, required=True, limits=limits),
         *(
             SinkQueue(
-                f"memory{i}", ThreadDelivery(f"m{i}", one, threads), threads, required=required, limits=limits
+                f"memory{i}",
+                ThreadDelivery(f"m{i}", item, threads),
+                threads,
+                required=required,
+                limits=limits,
             )
-            for i, (one, required) in enumerate(extra)
+            for i, (item, required) in enumerate(extra)
         ),
     ]
     trail = AuditTrail(queues, clock, threads, settings or TrailSettings())
-    world = World(clock, threads, files, trail, [one for one, _ in extra])
+    world = World(clock, threads, files, trail, [item for item, _ in extra])
     if start:
         await world.done(trail.start())
     return world
@@ -140,15 +144,15 @@ async def memory_world(
     queues = [
         SinkQueue(
             f"memory{i}",
-            ThreadDelivery(f"m{i}", one, threads),
+            ThreadDelivery(f"m{i}", item, threads),
             threads,
             required=required,
             limits=QueueLimits(lines_max=lines_max),
         )
-        for i, (one, required) in enumerate(sinks)
+        for i, (item, required) in enumerate(sinks)
     ]
     trail = AuditTrail(queues, clock, threads, settings or TrailSettings())
-    world = World(clock, threads, CrashFiles(), trail, [one for one, _ in sinks])
+    world = World(clock, threads, CrashFiles(), trail, [item for item, _ in sinks])
     await world.done(trail.start())
     return world
 

@@ -196,7 +196,7 @@ def test_every_kind_of_failure_has_its_exit_code() -> None:
         FailureKind.CERTIFICATE: FailureKind.AUTHENTICATION,
         FailureKind.SETTINGS: FailureKind.INVALID,
     }
-    assert all(codes[one] == codes[other] for one, other in shared.items())
+    assert all(codes[item] == codes[other] for item, other in shared.items())
     assert len(set(codes.values())) == len(codes) - len(shared)
 
 

@@ -150,7 +150,7 @@ def test_init_ca_refuses_what_makes_none(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def revoked(path: Path) -> list[int]:
-    return [one.serial_number for one in x509.load_pem_x509_crl(path.read_bytes())]
+    return [item.serial_number for item in x509.load_pem_x509_crl(path.read_bytes())]
 
 
 def test_a_list_grows_and_is_renewed(authority: Path, capsys: pytest.CaptureFixture[str]) -> None:

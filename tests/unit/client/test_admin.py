@@ -111,7 +111,7 @@ async def test_calls_and_answers(served: Served, pki: Pki) -> None:
     assert await called(api.get, path("things", "a/b ü?")) == {"name": "a/b ü?"}
     assert await called(api.post, path("things"), {"name": "x"}) == {"name": "x by BASIC"}
     assert await called(api.delete, path("things", "x")) is None
-    names = [one["name"] for one in await called(lambda: list(api.listing(path("things"))))]
+    names = [item["name"] for item in await called(lambda: list(api.listing(path("things"))))]
     assert names == NAMES
 
 

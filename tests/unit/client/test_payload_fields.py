@@ -109,7 +109,7 @@ def test_any_document_is_read_as_json_reads_it(
     text = json.dumps(document, indent=indent, ensure_ascii=ascii_only)
     found = Fields(["/a?", "/b?"]).find(text)
     assert isinstance(document, dict)
-    assert {one.path[1:]: json.loads(text[one.begin : one.end]) for one in found} == {
+    assert {item.path[1:]: json.loads(text[item.begin : item.end]) for item in found} == {
         name: value for name, value in document.items() if name in "ab"
     }
     assert replaced(text, found, lambda _, field: field) == text

@@ -79,7 +79,7 @@ def test_a_payload_opens_for_its_topic_and_header_only_and_unchanged() -> None:
 
 def test_a_field_opens_in_its_own_place_only() -> None:
     text = '{"name": "Ann", "cards": [{"number": "1"}, {"number": "2"}]}'
-    nonces = [bytes([one]) * NONCE_BYTES for one in range(3)]
+    nonces = [bytes([item]) * NONCE_BYTES for item in range(3)]
     found = Fields(["/name", "/cards/*/number"]).find(text)
     sealed = json.loads(seal(BY_FIELD).seal_fields(nonces, text, found))
     swapped = sealed | {"cards": sealed["cards"][::-1]}

@@ -38,7 +38,7 @@ def world() -> Iterator[World]:
     yield made
     for keys in made.made:
         keys.close()
-    assert not [one for one in threading.enumerate() if one.name == "payload-key"]
+    assert not [item for item in threading.enumerate() if item.name == "payload-key"]
 
 
 def replaced(keys: PayloadKeys, old: Seal, uses: int = 1) -> Seal:

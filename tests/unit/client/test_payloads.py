@@ -150,4 +150,4 @@ def test_rotation_leaves_old_records_readable(payloads: Payloads) -> None:
     payloads.rotate()
     new = payloads.seal("t", b"new")
     assert old[1] != new[1]
-    assert [payloads.open("t", *one) for one in (old, new)] == [b"old", b"new"]
+    assert [payloads.open("t", *item) for item in (old, new)] == [b"old", b"new"]

@@ -54,12 +54,12 @@ def write(path: Path, text: str) -> None:
 @pytest.mark.parametrize("name", ["one", "new", "no", "007"])
 def test_a_stored_profile_is_read_back_and_the_others_stay(path: Path, text: str, name: str) -> None:
     write(path, text)
-    before = {one.name: one.settings for one in stored_profiles(path)}
+    before = {profile.name: profile.settings for profile in stored_profiles(path)}
     store_profile(path, name, SETTINGS, default=True)
     found = read_profile(path, None, {})
     assert found is not None
     assert (found.name, found.settings) == (name, SETTINGS)
-    after = {one.name: one.settings for one in stored_profiles(path)}
+    after = {profile.name: profile.settings for profile in stored_profiles(path)}
     assert after == before | {name: SETTINGS}
 
 
@@ -86,7 +86,7 @@ def test_a_link_stays_one_and_rights_stay_as_they_are(path: Path, tmp_path: Path
     assert path.is_symlink()
     assert "new:9092" in real.read_text()
     assert real.stat().st_mode & 0o777 == 0o644
-    assert [one.name for one in tmp_path.iterdir() if one.name.startswith(".")] == []
+    assert [path.name for path in tmp_path.iterdir() if path.name.startswith(".")] == []
 
 
 def test_secrets_are_private_files_and_never_in_the_profiles(path: Path) -> None:

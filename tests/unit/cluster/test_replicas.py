@@ -23,7 +23,9 @@ async def test_what_is_hosted_can_be_found(plane: DataPlane) -> None:
     await plane.topic("t", 3)
     await plane.topic("inner", internal=True)
     replicas = plane.replicas
-    assert [repr(one) for one in replicas.partitions_of("t")] == [f"Partition(t-{n})" for n in range(3)]
+    assert [repr(partition) for partition in replicas.partitions_of("t")] == [
+        f"Partition(t-{n})" for n in range(3)
+    ]
     assert replicas.partition("t", 2) is replicas.partitions_of("t")[2]
     assert replicas.partition("t", 3) is replicas.partition("t", -1) is replicas.partition("u", 0) is None
     assert replicas.partitions_of("u") == []
@@ -44,7 +46,11 @@ async def test_it_follows_the_image(plane: DataPlane) -> None:
     await plane.run(plane.replicas.sync_with(Image({"second": grown})))
     assert plane.replicas.partition("first", 0) is None
     assert plane.replicas.partition("second", 1) is kept
-    assert [one.log.config.retention_ms for one in plane.replicas.partitions_of("second")] == [5, 5, 5]
+    assert [partition.log.config.retention_ms for partition in plane.replicas.partitions_of("second")] == [
+        5,
+        5,
+        5,
+    ]
     assert plane.replicas.version > version, "caches must notice"
 
 
@@ -67,7 +73,7 @@ async def test_new_defaults_reach_topics_that_do_not_override_them(plane: DataPl
     own = await plane.topic("own", retention_ms="7")
     image = Image({"plain": plain, "own": own})
     await plane.replicas.reconfigure_all(topic_defaults({"log.retention.ms": 99}), image)
-    found = {one.topic_name: one.log.config.retention_ms for one in plane.replicas}
+    found = {replica.topic_name: replica.log.config.retention_ms for replica in plane.replicas}
     assert found == {"plain": 99, "own": 7}
 
 
@@ -79,7 +85,7 @@ async def test_a_view_that_comes_late_takes_nothing_back(plane: DataPlane) -> No
     late = replace(first, version=2, configs={"retention.ms": "2"})
     await plane.run(plane.replicas.ensure(late))
     await plane.run(plane.replicas.sync_with(Image({"t": late})))
-    assert [one.log.config.retention_ms for one in plane.replicas.partitions_of("t")] == [3, 3]
+    assert [partition.log.config.retention_ms for partition in plane.replicas.partitions_of("t")] == [3, 3]
 
 
 async def test_a_late_view_of_a_deleted_topic_does_not_replace_its_successor(plane: DataPlane) -> None:
@@ -126,7 +132,7 @@ class RecordedKeys:
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
         self.asked.append(("prepare", dict(topics)))
-        hosted = {one.topic_id for one in self.plane.replicas}
+        hosted = {replica.topic_id for replica in self.plane.replicas}
         self.asked += [("was hosted", topic_id) for topic_id in topics if topic_id in hosted]
 
     async def forget(self, topic_id: UUID) -> None:
@@ -155,7 +161,7 @@ async def test_keys_are_prepared_before_partitions_are_opened_and_all_at_once_at
     plane, keys = keyed
     plain, sealed = View("plain"), View("sealed", 2, {"encryption.enabled": "true"})
     own = View("own", configs={"encryption.enabled": "true", "encryption.key": "theirs"})
-    image = Image({one.name: one for one in (plain, sealed, own)})
+    image = Image({item.name: item for item in (plain, sealed, own)})
     await plane.run(plane.replicas.sync_with(image))
     wanted = {plain.topic_id: None, sealed.topic_id: "", own.topic_id: "theirs"}
     assert keys.asked == [("prepare", wanted)]

@@ -48,7 +48,7 @@ def test_the_examples_of_the_security_document() -> None:
         first.file_path(Path("data")) == second.file_path(Path("data")) == Path("/var/log/rivven/audit.log")
     )
     assert len(first.events) == 6
-    assert [(one.type, one.is_required) for one in second.outputs] == [
+    assert [(output.type, output.is_required) for output in second.outputs] == [
         ("file", True),
         ("stream", False),
         ("syslog", False),
@@ -57,7 +57,9 @@ def test_the_examples_of_the_security_document() -> None:
 
 def test_nothing_said_is_a_required_file_in_the_data_directory() -> None:
     made = AuditConfig()
-    assert made.enabled and [one.type for one in made.outputs] == ["file"] and made.outputs[0].is_required
+    assert (
+        made.enabled and [output.type for output in made.outputs] == ["file"] and made.outputs[0].is_required
+    )
     assert made.file_path(Path("data")) == Path("data/audit/audit.log")
 
 

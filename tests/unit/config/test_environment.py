@@ -100,7 +100,7 @@ def test_a_bad_kafka_setting_names_the_variable(file: Path) -> None:
 
 
 def test_there_is_an_end_of_variables(file: Path) -> None:
-    settings = {f"RIVVEN_BROKER__SETTING_{one}": "x" for one in range(OVERRIDES_MAX)}
+    settings = {f"RIVVEN_BROKER__SETTING_{item}": "x" for item in range(OVERRIDES_MAX)}
     with pytest.raises(ConfigError, match=f"more than {OVERRIDES_MAX} RIVVEN_ variables"):
         load(file, {**settings, "RIVVEN_DATA_DIR": "d"})
 

@@ -292,4 +292,4 @@ def test_listeners_without_mechanisms_take_those_of_the_section_auth(tmp_path: P
     assert loaded(tmp_path, documented).listeners[0].sasl == ["SCRAM-SHA-256"]
     several = GOOD.replace("}]", "}, {name: own, bind: 'localhost:1', protocol: sasl_ssl, sasl: [plain]}]")
     config = loaded(tmp_path, several + "auth: {mechanism: [SCRAM-SHA-512, plain]}\n")
-    assert [one.sasl for one in config.listeners] == [["SCRAM-SHA-512", "PLAIN"], ["PLAIN"]]
+    assert [listener.sasl for listener in config.listeners] == [["SCRAM-SHA-512", "PLAIN"], ["PLAIN"]]

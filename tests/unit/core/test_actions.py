@@ -34,7 +34,7 @@ def test_every_action_gives_operations_that_are_checked_on_the_resource() -> Non
 
 def test_every_operation_can_be_granted_by_some_action() -> None:
     for kind, valid in VALID_OPERATIONS.items():
-        word = next(name for name, one in RESOURCE_TYPES.items() if one is kind)
+        word = next(name for name, item in RESOURCE_TYPES.items() if item is kind)
         named = {op for by_type in ACTIONS.values() for op in by_type.get(word, ())}
         beyond = {Operation.CLUSTER_ACTION, Operation.TWO_PHASE_COMMIT}  # for brokers and coordinators
         assert valid - named <= beyond

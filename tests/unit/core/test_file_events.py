@@ -46,9 +46,9 @@ async def hears(listener: Listener) -> None:
 
 async def quiet(*listeners: Listener) -> None:
     """Wait until all are told of changes, and what was before is known."""
-    await until(lambda: all(one.told for one in listeners))
-    for one in listeners:
-        while not await silent(one, 0.2):
+    await until(lambda: all(listener.told for listener in listeners))
+    for listener in listeners:
+        while not await silent(listener, 0.2):
             pass
 
 

@@ -21,7 +21,7 @@ def mounted(monkeypatch: pytest.MonkeyPatch, directory: Path, **kinds: str) -> N
 
 
 def directories(places: Places) -> set[str]:
-    return {one.path for one in places.directories}
+    return {directory.path for directory in places.directories}
 
 
 @pytest.fixture(autouse=True)

@@ -64,7 +64,7 @@ class Run:
 @pytest.fixture
 async def events() -> AsyncIterator[FileEvents]:
     yield FileEvents(start_s=0.0, retry_s=0.2, pause_s=0.01)
-    await until(lambda: not any(one.name == "file-events" for one in threading.enumerate()))
+    await until(lambda: not any(item.name == "file-events" for item in threading.enumerate()))
 
 
 @asynccontextmanager
@@ -213,7 +213,7 @@ async def test_where_events_would_not_tell_the_files_are_polled(
         for calls in range(1, 4):
             path.write_text("b" * calls)
             await run.sees(calls)
-            assert not any(one.name == "file-events" for one in threading.enumerate())
+            assert not any(item.name == "file-events" for item in threading.enumerate())
 
 
 class Mute(FileEvents):

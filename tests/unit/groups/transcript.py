@@ -227,7 +227,7 @@ def _value(value: Any) -> str:
             )
             return f"{value.state} type={value.protocol_type} protocol={value.protocol} members: {members}"
         case tuple():
-            return " ".join(_value(one) for one in value) or "nothing"
+            return " ".join(_value(item) for item in value) or "nothing"
         case None:
             return "no such group"
         case _:

@@ -149,7 +149,7 @@ def test_who_never_logs_in_gives_way_when_the_address_is_full() -> None:
     assert door.admit("10.0.0.1") is not None
     assert not door.make_room("10.0.0.1", 1.9), "it may be logging in"
     assert door.make_room("10.0.0.1", 2.0)
-    assert [bool(one.closed) for one in (user, early, elsewhere, late)] == [False, True, False, False]
+    assert [bool(item.closed) for item in (user, early, elsewhere, late)] == [False, True, False, False]
     newcomer = Guest(door, "10.0.0.1", opened_at=2.0)
     assert not door.make_room("10.0.0.1", 3.0)
     assert door.make_room("10.0.0.1", 3.5)
@@ -164,7 +164,7 @@ def test_who_never_logs_in_gives_way_when_everything_is_full() -> None:
     user.authenticated = True
     assert door.admit("10.0.0.9") is not None
     assert door.make_room("10.0.0.9", 9.0)
-    assert [bool(one.closed) for one in (user, first, second)] == [False, True, False]
+    assert [bool(item.closed) for item in (user, first, second)] == [False, True, False]
     assert door.admit("10.0.0.9") is None
 
 

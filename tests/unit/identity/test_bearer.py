@@ -37,4 +37,4 @@ def test_the_verdict_goes_through_what_the_caller_makes_of_it() -> None:
     seen: list[object] = []
     for text in ("rvn_good", "rvn_bad", token(), "garbage"):
         bearer.verify(text, HOST, NOW, lambda verdict: seen.append(verdict) or as_it_is(verdict))  # type: ignore[func-returns-value]
-    assert [type(one) for one in seen] == [Authenticated, Rejected, Authenticated, Rejected]
+    assert [type(item) for item in seen] == [Authenticated, Rejected, Authenticated, Rejected]

@@ -19,10 +19,13 @@ from rivven.testing.canary import leaks
 
 def test_the_first_admin_can_log_in_with_every_mechanism() -> None:
     admin = make_first_admin("admin", os.urandom)
-    assert [one.mechanism for one in admin.verifiers] == list(ScramMechanism)
-    for one in admin.verifiers:
-        assert one.iterations == 8192
-        assert derive_verifier(one.mechanism, admin.password, one.salt, one.iterations) == one
+    assert [verifier.mechanism for verifier in admin.verifiers] == list(ScramMechanism)
+    for verifier in admin.verifiers:
+        assert verifier.iterations == 8192
+        assert (
+            derive_verifier(verifier.mechanism, admin.password, verifier.salt, verifier.iterations)
+            == verifier
+        )
 
 
 def test_two_admins_have_nothing_in_common() -> None:
@@ -34,7 +37,11 @@ def test_two_admins_have_nothing_in_common() -> None:
 def test_the_password_is_in_no_repr() -> None:
     admin = make_first_admin("admin", os.urandom)
     outputs = {"repr": repr(admin), "verifiers": repr(admin.verifiers)}
-    secrets = [admin.password, *(one.stored_key for one in admin.verifiers), admin.verifiers[0].salt]
+    secrets = [
+        admin.password,
+        *(verifier.stored_key for verifier in admin.verifiers),
+        admin.verifiers[0].salt,
+    ]
     assert leaks(secrets, outputs) == []
     assert leaks(secrets, {"shown": f"password {admin.password}"}), "the control"
 

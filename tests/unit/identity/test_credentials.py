@@ -23,7 +23,7 @@ def test_decoys_spread_over_the_table() -> None:
     table = (Shape(4096, 26), Shape(8192, 32), Shape(600_000, 32))
     decoys = Decoys(KEY, table)
     shapes = [shape(decoys.verifier(f"user{i}", SHA_256)) for i in range(600)]
-    counts = {one: shapes.count(one) for one in table}
+    counts = {item: shapes.count(item) for item in table}
     assert sum(counts.values()) == 600
     assert all(120 < count < 280 for count in counts.values())
 
@@ -56,7 +56,7 @@ def test_the_default_table_holds_what_our_tools_and_kafkas_make() -> None:
     assert {(8_192, 32), (600_000, 32), (4_096, 26)} <= set(DEFAULT_SHAPES)
     assert {(user.GENERATED_ITERATIONS, 32), (user.TYPED_ITERATIONS, 32)} <= set(DEFAULT_SHAPES)
     configured = ScramConfig().decoy_shapes
-    assert [(one.iterations, one.salt_bytes) for one in configured] == list(DEFAULT_SHAPES)
+    assert [(item.iterations, item.salt_bytes) for item in configured] == list(DEFAULT_SHAPES)
     assert ScramConfig().iterations == TYPED_ITERATIONS
 
 

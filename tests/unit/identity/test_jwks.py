@@ -51,13 +51,13 @@ class Time:
         """Move the clock, waking sleepers in order."""
         end = self.now + seconds
         await settle()
-        while due := [one for one in self._sleepers if one[0] <= end and not one[1].done()]:
-            until, future = min(due, key=lambda one: one[0])
+        while due := [sleeper for sleeper in self._sleepers if sleeper[0] <= end and not sleeper[1].done()]:
+            until, future = min(due, key=lambda item: item[0])
             self.now = max(self.now, until)
             future.set_result(None)
             await settle()
         self.now = end
-        self._sleepers = [one for one in self._sleepers if not one[1].done()]
+        self._sleepers = [sleeper for sleeper in self._sleepers if not sleeper[1].done()]
 
 
 async def settle() -> None:

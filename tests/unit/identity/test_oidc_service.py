@@ -100,7 +100,9 @@ class World:
 
 
 def write(path: Path, *issuers: str) -> None:
-    lines = [f"- {{issuer: '{one}', audiences: [rivven], prefix: '{one[-3:]}-'}}\n" for one in issuers]
+    lines = [
+        f"- {{issuer: '{issuer}', audiences: [rivven], prefix: '{issuer[-3:]}-'}}\n" for issuer in issuers
+    ]
     path.write_text("issuers:\n" + "".join(lines))
 
 

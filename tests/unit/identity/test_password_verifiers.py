@@ -63,11 +63,11 @@ class TestDecoys:
     def test_they_cost_what_a_scram_decoy_says_or_what_the_hashes_here_cost(self) -> None:
         decoys, shape = Decoys(b"k" * 32), Argon2Shape(64, 1, 1)
         without = [decoys.password(f"user{i}", ()) for i in range(50)]
-        assert all(isinstance(one, ScramPassword) for one in without)
+        assert all(isinstance(item, ScramPassword) for item in without)
         some = [decoys.password(f"user{i}", (shape,)) for i in range(200)]
-        argon2 = [one for one in some if isinstance(one, Argon2Password)]
+        argon2 = [item for item in some if isinstance(item, Argon2Password)]
         assert 60 < len(argon2) < 140
-        assert {one.shape for one in argon2} == {shape}
+        assert {item.shape for item in argon2} == {shape}
 
     def test_the_same_name_always_costs_the_same(self) -> None:
         shapes = (Argon2Shape(64, 1, 1),)
@@ -85,8 +85,8 @@ class TestDecoys:
         kinds = {type(decoys.password(name, (Argon2Shape(64, 1, 1),))) for name in names}
         assert kinds == {ScramPassword, Argon2Password}
         cheap = [
-            one
-            for one in (decoys.password(name, (Argon2Shape(64, 1, 1),)) for name in names)
-            if isinstance(one, Argon2Password)
+            item
+            for item in (decoys.password(name, (Argon2Shape(64, 1, 1),)) for name in names)
+            if isinstance(item, Argon2Password)
         ]
-        assert not any(one.check(password) for one in cheap for password in ("", "x", "k" * 32))
+        assert not any(item.check(password) for item in cheap for password in ("", "x", "k" * 32))

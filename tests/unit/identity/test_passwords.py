@@ -96,9 +96,9 @@ def test_hash_password_refuses_simple_ones() -> None:
 
 def test_verifiers_of_makes_one_per_mechanism_with_its_own_salt() -> None:
     made = passwords.verifiers_of("pw", os.urandom)
-    assert [one.mechanism for one in made] == list(ScramMechanism)
-    assert {one.iterations for one in made} == {8192}
-    assert len({one.salt for one in made}) == len(made)
+    assert [item.mechanism for item in made] == list(ScramMechanism)
+    assert {item.iterations for item in made} == {8192}
+    assert len({item.salt for item in made}) == len(made)
 
 
 def test_an_argon2id_hash_of_a_typed_password() -> None:

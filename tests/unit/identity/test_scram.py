@@ -43,7 +43,7 @@ class Directory(Store):
     """Users with one verifier each."""
 
     def __init__(self, *users: tuple[str, ScramVerifier]) -> None:
-        super().__init__(*(Stored(name, groups=("staff",), verifiers=(one,)) for name, one in users))
+        super().__init__(*(Stored(name, groups=("staff",), verifiers=(user,)) for name, user in users))
 
 
 SHAPES = (Shape(4096, 32),)

@@ -41,7 +41,7 @@ class World:
         if not some or some[0] == 0:
             self.rechecks += 1
         self.asked += some
-        return len([one for one in some if one % 2])
+        return len([item for item in some if item % 2])
 
     def monotonic(self) -> float:
         return self.now

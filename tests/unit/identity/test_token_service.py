@@ -53,7 +53,7 @@ async def test_rotating_keeps_id_and_salt_and_ends_the_old_secret(world: TokenWo
     token, old = await world.issue()
     rotated, new = await world.service.rotate(token.token_id, HOUR // 2)
     assert (rotated.token_id, new.token_id, rotated.version) == (token.token_id, token.token_id, 2)
-    salts = {one.salt for secret in (rotated.secret, token.secret) for one in secret.verifiers}
+    salts = {verifier.salt for secret in (rotated.secret, token.secret) for verifier in secret.verifiers}
     assert len(salts) == 1, "a SCRAM login says its salt before it shows which secret it has"
     assert isinstance(verify(world, old), Authenticated)
     assert isinstance(verify(world, new), Authenticated)
@@ -107,7 +107,7 @@ async def test_the_journal_and_reprs_hold_no_secret(world: TokenWorld) -> None:
     rotated, newer = await world.service.rotate(token.token_id, HOUR)
     said = {f"record {n}": record.value for n, record in enumerate(world.journal.records)}
     said["reprs"] = repr([token, rotated, new, newer]).encode()
-    secrets = [form for one in (new, newer) for form in (one.secret, one.kafka_password, one.text)]
+    secrets = [form for item in (new, newer) for form in (item.secret, item.kafka_password, item.text)]
     assert leaks(secrets, said) == []
     assert leaks([token.token_id], said) != [], "the control"
 

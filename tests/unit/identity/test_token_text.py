@@ -112,7 +112,7 @@ def test_of_several_keys_the_newest_hashes_and_all_count() -> None:
     keys.replace(b"l" * 32 + b"k" * 32)
     assert keys.key_ids == (new.key_id, old.key_id)
     assert keys.digest(b"s" * 32) == new.digest(b"s" * 32)
-    assert keys.digests(b"s" * 32) == {one.key_id: one.digest(b"s" * 32) for one in (new, old)}
+    assert keys.digests(b"s" * 32) == {item.key_id: item.digest(b"s" * 32) for item in (new, old)}
     assert keys.decoy_key() == old.decoy_key()
     for wrong in (b"", b"k" * 31, b"k" * 33, bytes(32 * (HASH_KEYS_MAX + 1))):
         with pytest.raises(ValueError, match="keys of 32"):
@@ -121,5 +121,7 @@ def test_of_several_keys_the_newest_hashes_and_all_count() -> None:
 
 def test_verifiers_of_both_mechanisms_share_the_salt() -> None:
     verifiers = token_verifiers(NewToken(ID, bytes(32)).secret, b"salt" * 8)
-    assert [one.mechanism for one in verifiers] == list(ScramMechanism)
-    assert {(one.salt, one.iterations) for one in verifiers} == {(b"salt" * 8, SCRAM_ITERATIONS)}
+    assert [verifier.mechanism for verifier in verifiers] == list(ScramMechanism)
+    assert {(verifier.salt, verifier.iterations) for verifier in verifiers} == {
+        (b"salt" * 8, SCRAM_ITERATIONS)
+    }

@@ -172,7 +172,7 @@ async def test_a_storm_of_one_login_is_one_derivation(world: World) -> None:
     await settled()
     assert world.passwords.waiting == 1
     world.directory.gate.opened.set()
-    assert all(isinstance(one, Authenticated) for one in await asyncio.gather(*storm))
+    assert all(isinstance(item, Authenticated) for item in await asyncio.gather(*storm))
     await asyncio.gather(*busy)
     assert world.directory.gate.checked.count("right") == 1
 
@@ -187,11 +187,11 @@ async def test_guesses_at_one_name_push_each_other_out_not_the_login_of_another(
     assert world.passwords.waiting == 4
     world.directory.gate.opened.set()
     assert isinstance(await login, Authenticated)
-    refused = [await one for one in (*guesses, *more)]
-    assert all(isinstance(one, Rejected) for one in refused)
-    full = [one for one in refused if isinstance(one, Rejected) and "too many logins" in one.reason]
+    refused = [await item for item in (*guesses, *more)]
+    assert all(isinstance(item, Rejected) for item in refused)
+    full = [item for item in refused if isinstance(item, Rejected) and "too many logins" in item.reason]
     assert len(full) == 37
-    assert {(one.code, one.text) for one in full} == {(ErrorCode.REQUEST_TIMED_OUT, NO_ROOM_TEXT)}
+    assert {(item.code, item.text) for item in full} == {(ErrorCode.REQUEST_TIMED_OUT, NO_ROOM_TEXT)}
     await asyncio.gather(*busy)
     assert world.passwords.refused_for_room == 37
 
@@ -236,7 +236,7 @@ async def test_all_addresses_together_are_bounded_and_the_fullest_gives_way(worl
     world.directory.gate.opened.set()
     assert isinstance(await late, Authenticated)
     outcomes = await asyncio.gather(*crowd)
-    assert sum("too many" in one.reason for one in outcomes if isinstance(one, Rejected)) == 1
+    assert sum("too many" in outcome.reason for outcome in outcomes if isinstance(outcome, Rejected)) == 1
     await asyncio.gather(*others, *busy)
 
 
@@ -265,7 +265,7 @@ async def test_who_hangs_up_gives_the_place_free(world: World) -> None:
     world.directory.gate.opened.set()
     assert isinstance(await login, Authenticated)
     await asyncio.gather(*busy)
-    assert not any("guess0" in one for one in world.directory.gate.checked)
+    assert not any("guess0" in item for item in world.directory.gate.checked)
 
 
 async def test_a_credential_changed_during_the_login_does_not_let_the_old_one_in(world: World) -> None:

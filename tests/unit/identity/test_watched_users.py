@@ -19,7 +19,7 @@ from tests.unit.identity.test_user_files import HASH, VERIFIER
 
 
 def refused(metrics: Metrics) -> float:
-    family = next(one for one in metrics.families() if one.name == "rivven_users_file_refused")
+    family = next(family for family in metrics.families() if family.name == "rivven_users_file_refused")
     return next(child.value for _, child in family.children())  # type: ignore[union-attr]
 
 

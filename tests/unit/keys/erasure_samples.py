@@ -25,6 +25,6 @@ def an_erasure(*old: str, plaintext: bool = False) -> Erasure:
         provider="file",
         partitions=partitions,
         topic_key_ids=("aa", "bb"),
-        old_keks=tuple(OldKek("", one) for one in old or ("k1", "k2")),
+        old_keks=tuple(OldKek("", item) for item in old or ("k1", "k2")),
         accepted_plaintext=plaintext,
     )

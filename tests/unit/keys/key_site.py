@@ -39,7 +39,9 @@ class Topics:
         """Its newest segment is sealed under a key that nobody has."""
 
     async def delete(self, topic_id: UUID) -> None:
-        self.image.topics = {name: one for name, one in self.image.topics.items() if one.topic_id != topic_id}
+        self.image.topics = {
+            name: topic for name, topic in self.image.topics.items() if topic.topic_id != topic_id
+        }
 
     async def partitions(self, topic: Any) -> list[ErasedPartition]:
         key = self.segment_keys or (None if self.plain else "aa")
@@ -105,7 +107,7 @@ class Site:
             for name, topic_id in (("orders", ORDERS), ("logs", LOGS), ("__own", UUID(int=3)))
         }
         self.image = SimpleNamespace(
-            topics=topics, topics_by_id={one.topic_id: one for one in topics.values()}, cluster_id="c"
+            topics=topics, topics_by_id={topic.topic_id: topic for topic in topics.values()}, cluster_id="c"
         )
         self.topics = Topics(self.image)
         self.trail = Trail()
@@ -156,9 +158,9 @@ class Site:
         self.world.provider.failure = lambda call, _use: failure if call in calls else None
 
     def metric(self, name: str) -> dict[tuple[str, ...], float]:
-        family = next(one for one in self.metrics.families() if one.name == name)
-        return {labels: one.value for labels, one in family.children()}  # type: ignore[union-attr]
+        family = next(family for family in self.metrics.families() if family.name == name)
+        return {labels: item.value for labels, item in family.children()}  # type: ignore[union-attr]
 
 
 def states(site: Site) -> list[str]:
-    return [one.state for one in site.world.provider.describe("")]
+    return [item.state for item in site.world.provider.describe("")]

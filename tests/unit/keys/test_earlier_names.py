@@ -44,4 +44,4 @@ def test_an_earlier_name_is_the_same_object(earlier: str) -> None:
 )
 def test_a_section_has_every_field_that_its_provider_reads(section: type, settings: type) -> None:
     """The broker hands its sections to the providers as they are."""
-    assert {one.name for one in fields(settings)} <= set(section.model_fields)
+    assert {field.name for field in fields(settings)} <= set(section.model_fields)

@@ -45,7 +45,7 @@ def test_what_is_pending_is_the_last_of_all() -> None:
     assert erasure.pending_until_ms is None
     erasure = erasure.with_destroyed("k1", 500).with_destroyed("k2", 900).with_destroyed("k3", None)
     assert erasure.pending_until_ms == 900
-    assert [one.done for one in erasure.old_keks] == [True, True, True]
+    assert [kek.done for kek in erasure.old_keks] == [True, True, True]
 
 
 def test_a_record_of_a_later_version_is_refused_by_number() -> None:
@@ -57,7 +57,7 @@ def test_a_record_of_a_later_version_is_refused_by_number() -> None:
 
 def test_a_record_fits_into_the_state_of_a_key_store() -> None:
     segments = [ErasedSegment(10**15 + n, 10**15 + n, 10**9, "ab" * 16) for n in range(SEGMENTS_LISTED_MAX)]
-    partitions = tuple(partition_of(n, True, [one]) for n, one in enumerate(segments))
+    partitions = tuple(partition_of(n, True, [segment]) for n, segment in enumerate(segments))
     content = json.dumps(encode(replace(an_erasure(), partitions=bounded(partitions))))
     assert len(content) < KEY_FILE_BYTES_MAX * 3 // 4
 
@@ -87,7 +87,7 @@ def test_a_topic_of_very_many_segments_is_summed_by_partition() -> None:
     many = partition_of(1, False, [ErasedSegment(n, n + 1, 10, "aa") for n in range(SEGMENTS_LISTED_MAX)])
     assert bounded([few]) == (few,)
     short = bounded([few, many])
-    assert [(one.segment_count, one.stored_bytes, one.segments) for one in short] == [
+    assert [(item.segment_count, item.stored_bytes, item.segments) for item in short] == [
         (1, 10, ()),
         (SEGMENTS_LISTED_MAX, 10 * SEGMENTS_LISTED_MAX, ()),
     ]

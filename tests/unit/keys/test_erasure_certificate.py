@@ -48,7 +48,7 @@ def test_a_certificate_says_what_was_erased() -> None:
     assert fields["requested_by"] == "user:alice"
     assert fields["finished_at"] == "2023-11-14T22:15:00.000Z"
     assert fields["topic_keys"] == ["aa", "bb"]
-    assert [one["key_id"] for one in fields["key_encryption_keys"]] == ["k1", "k2"]
+    assert [key["key_id"] for key in fields["key_encryption_keys"]] == ["k1", "k2"]
     assert fields["partitions"][0]["segments"][1] == {
         "base_offset": 10,
         "end_offset": 12,
@@ -72,7 +72,7 @@ def test_it_is_pending_until_the_provider_has_destroyed_the_last_key() -> None:
     erasure = finished(an_erasure("k1", "k2")).with_destroyed("k2", 1_700_604_900_000)
     fields = verify(certificate_of(erasure, KEY_ID, KEY.sign), PUBLIC).fields
     assert (fields["state"], fields["pending_until"]) == ("pending", "2023-11-21T22:15:00.000Z")
-    assert [one["destroyed"] for one in fields["key_encryption_keys"]] == [True, False]
+    assert [key["destroyed"] for key in fields["key_encryption_keys"]] == [True, False]
 
 
 def test_the_page_of_formats_names_every_field() -> None:
@@ -90,9 +90,9 @@ def test_the_same_erasure_gives_the_same_bytes() -> None:
 
 def changes(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
     if isinstance(value, dict):
-        return [one for name in value for one in changes(value[name], (*path, name))]
+        return [change for name in value for change in changes(value[name], (*path, name))]
     if isinstance(value, list):
-        return [one for number in range(len(value)) for one in changes(value[number], (*path, number))]
+        return [change for number in range(len(value)) for change in changes(value[number], (*path, number))]
     return [path]
 
 

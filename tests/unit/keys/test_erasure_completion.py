@@ -50,7 +50,7 @@ async def test_it_stays_pending_until_the_provider_has_confirmed(site: Site) -> 
         assert (entry.state, entry.completed_by, entry.problem) == ("pending", "", "")
         assert site.metric("rivven_erasures_pending") == {(): 1}
         destroyed(site)
-        old, new = sorted(await listed(site, operations), key=lambda one: one.completes)
+        old, new = sorted(await listed(site, operations), key=lambda item: item.completes)
         assert (old.id, old.state, old.completed_by) == (first["certificate_id"], "pending", new.id)
         assert (new.state, new.completes) == ("complete", old.id)
         [public] = await operations.public_keys("erasure")
@@ -68,7 +68,10 @@ async def test_one_that_ends_while_no_broker_runs_is_completed_by_the_next(site:
     destroyed(site)
     async with site.process(LOGS) as operations:
         await operations.completion.look()
-        assert sorted(one.state for one in await operations.certificates()) == ["complete", "pending"]
+        assert sorted(certificate.state for certificate in await operations.certificates()) == [
+            "complete",
+            "pending",
+        ]
 
 
 async def test_a_destruction_that_was_called_off_is_told_and_not_asked_for_again(

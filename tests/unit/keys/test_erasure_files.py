@@ -113,7 +113,7 @@ def test_segments_in_plain_are_remembered_once_and_counted_beyond_the_bound(
     segments = [FormerlyPlain(base, base + 10, 100, 7) for base in range(0, 40, 10)]
     assert kept.plain_segments(topic) == {}
     kept.remember_plain(topic, {0: segments[:2], 1: []})
-    kept.remember_plain(topic, {0: [replace(one, seen_ms=8) for one in segments[:2]]})
+    kept.remember_plain(topic, {0: [replace(segment, seen_ms=8) for segment in segments[:2]]})
     assert kept.plain_segments(topic) == {0: (tuple(segments[:2]), 0)}
     kept.remember_plain(topic, {0: segments[2:], 1: segments[:1]})
     assert kept.plain_segments(topic) == {0: (tuple(segments[:3]), 1), 1: ((), 1)}

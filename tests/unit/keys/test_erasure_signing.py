@@ -33,7 +33,7 @@ def test_a_rotation_keeps_the_old_public_key(tmp_path: Path) -> None:
     before = signing(tmp_path).certificate(FINISHED)
     [old] = signing(tmp_path).public_keys()
     new = signing(tmp_path).rotate()
-    assert [(one.key_id, one.current) for one in signing(tmp_path).public_keys()] == [
+    assert [(key.key_id, key.current) for key in signing(tmp_path).public_keys()] == [
         (new.key_id, True),
         (old.key_id, False),
     ]
@@ -55,7 +55,7 @@ def test_a_pending_certificate_is_completed_by_one_that_names_it(tmp_path: Path)
     assert (fields["state"], fields["pending_until"]) == ("complete", None)
     assert (fields["certificate_id"], fields["completes"]) == ("22" * 16, old["certificate_id"])
     assert fields["completed_at"] == "2023-11-23T00:40:00.000Z"
-    assert [(one["destroyed"], one["destroyed_from"]) for one in fields["key_encryption_keys"]] == [
+    assert [(key["destroyed"], key["destroyed_from"]) for key in fields["key_encryption_keys"]] == [
         (True, None),
         (True, "2023-11-21T22:15:00.000Z"),
     ]
@@ -92,7 +92,7 @@ def test_first_uses_at_once_make_one_key(tmp_path: Path) -> None:
     with ThreadPoolExecutor(8) as pool:
         found = list(pool.map(lambda _: made.public_keys(), range(8)))
     [kept] = signing(tmp_path).public_keys()
-    assert [one for keys in found for one in keys] == [kept] * 8
+    assert [key for keys in found for key in keys] == [kept] * 8
 
 
 def test_the_private_half_is_only_where_secrets_are(tmp_path: Path) -> None:

@@ -28,11 +28,11 @@ def inventory(*topics: TopicKeyUse, metadata_kek: str = "k2") -> KeyInventory:
 
 
 def test_what_rests_on_each_kek() -> None:
-    by_id = {one.key_id: one for one in inventory(ORDERS, LOGS).keks}
+    by_id = {kek.key_id: kek for kek in inventory(ORDERS, LOGS).keks}
     old, new = by_id["k1"], by_id["k2"]
     assert (old.topics, old.topic_keys, old.stored, old.wraps_metadata_key) == (1, 1, Stored(3, 300), False)
     assert (new.topics, new.topic_keys, new.stored, new.wraps_metadata_key) == (2, 2, Stored(2, 500), True)
-    assert [one.key_id for one in by_id.values() if one.retirable] == ["o1"]
+    assert [item.key_id for item in by_id.values() if item.retirable] == ["o1"]
 
 
 def test_percentages() -> None:
@@ -49,13 +49,13 @@ def test_without_bytes_the_keys_count() -> None:
 
 
 def test_the_metadata_key_keeps_a_kek() -> None:
-    by_id = {one.key_id: one for one in inventory(LOGS, metadata_kek="k1").keks}
+    by_id = {kek.key_id: kek for kek in inventory(LOGS, metadata_kek="k1").keks}
     assert not by_id["k1"].retirable
 
 
 def test_keys_the_provider_does_not_list_are_shown_while_something_rests_on_them() -> None:
     found = inventory(a_topic("old", {"t1": "x9"}, {"t1": Stored(1, 10)}), metadata_kek="k0")
-    by_id = {one.key_id: one for one in found.keks}
+    by_id = {kek.key_id: kek for kek in found.keks}
     assert (by_id["x9"].name, by_id["x9"].stored, by_id["x9"].current) == ("other", Stored(1, 10), False)
     assert by_id["k0"].wraps_metadata_key
 

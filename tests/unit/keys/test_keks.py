@@ -42,7 +42,7 @@ async def test_the_first_kek_of_a_name(keks: Keks) -> None:
     made = await keks.rotate("payments")
     assert (made.previous_id, made.older_keys) == ("", 0)
     assert (await keks.rotate("payments")).previous_id == made.key_id
-    assert [one.current for one in (await keks.described(["payments"]))["payments"]] == [False, True]
+    assert [payment.current for payment in (await keks.described(["payments"]))["payments"]] == [False, True]
 
 
 async def test_every_kek_is_remembered(keks: Keks, world: World) -> None:

@@ -64,7 +64,7 @@ async def test_a_key_that_cannot_be_rotated_keeps_no_other_old(site: Site) -> No
         site.world.provider.rotate = only_named  # type: ignore[method-assign]
         with pytest.raises(KeyRefused, match="without an alias"):
             await operations.age.rotate_old()
-        assert [one.current for one in site.world.provider.describe("payments")] == [False, True]
+        assert [item.current for item in site.world.provider.describe("payments")] == [False, True]
         wrapped = site.keys.stored()[LOGS].wrapped.key_id
         assert wrapped == site.world.provider.current_id("payments")
 

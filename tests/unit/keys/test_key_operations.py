@@ -64,7 +64,7 @@ class TestTheRest:
         site.world.files.remove(f"/data-keys/topics/{ORDERS}.keys")
         site.world.sealed_on_disk = {ORDERS}
         async with site.process() as operations:
-            [use] = [one for one in (await operations.inventory()).topics if one.topic_id == ORDERS]
+            [use] = [topic for topic in (await operations.inventory()).topics if topic.topic_id == ORDERS]
             assert "rivven keys start-over" in use.problem
             with pytest.raises(KeyOperationRefused, match="cannot be had now"):
                 await operations.shred("logs", "user:a", accept_plaintext=False)
@@ -86,7 +86,7 @@ class TestTheRest:
             await site.keys.set_rewriting(ORDERS, True)
             await operations.reencrypt("orders")
             assert site.keys.newest(ORDERS) == second
-            assert [one.topic for one in operations.progress()] == ["orders"]
+            assert [item.topic for item in operations.progress()] == ["orders"]
             site.encrypted = False
             with pytest.raises(KeyOperationRefused, match=r"encryption\.enabled"):
                 await operations.reencrypt("logs")
@@ -96,7 +96,7 @@ class TestTheRest:
             [first] = await operations.public_keys("erasure")
             second = await operations.rotate_signing("erasure")
             shown: Sequence[PublicKey] = await operations.public_keys("erasure")
-            assert [one.key_id for one in shown] == [second.key_id, first.key_id]
+            assert [item.key_id for item in shown] == [second.key_id, first.key_id]
             for name in ("audit", "token-hash"):  # there is no audit trail in this test
                 with pytest.raises(NotFound):
                     await operations.public_keys(name)

@@ -329,7 +329,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_keyring_or_the_new_one(change: s
                 assert again.rotate("") != first
             else:
                 assert again.current_id("") == second
-                states = [one.state for one in again.describe("")]
+                states = [item.state for item in again.describe("")]
                 assert states in (["enabled", "enabled"], ["destroyed", "enabled"])
                 again.destroy(first)
                 with pytest.raises(KeyGone):

@@ -305,7 +305,7 @@ def test_deletion_waits_as_long_as_configured(kms: ScriptedKms) -> None:
     assert provider.state(old) == "destroyed"
     with pytest.raises(KeyGone):
         provider.destroy(old)
-    assert [one.state for one in provider.describe("")] == ["destroyed", "enabled"]
+    assert [item.state for item in provider.describe("")] == ["destroyed", "enabled"]
     provider.close()
 
 

@@ -141,7 +141,7 @@ def test_a_role_is_assumed_with_what_it_asks_for(
     wanted = {"RoleArn": ROLE, "ExternalId": EXTERNAL_ID, "RoleSessionName": "rivven"}
     assert request.body.items() >= wanted.items()
     assert signed_with(request) == (ACCESS_KEY[0], REGION)
-    assert {signed_with(one)[0] for one in aws.asked("crypt")} == {"ASIAROLE1"}
+    assert {signed_with(item)[0] for item in aws.asked("crypt")} == {"ASIAROLE1"}
     assert aws.asked("Encrypt")[0].headers["X-Amz-Security-Token"] == "session-1"
 
 

@@ -123,4 +123,4 @@ def test_calls_are_counted_by_what_came_of_them() -> None:
             provider.unwrap(wrapped, {})
         assert provider.calls("unwrap", outcome) == 1
     assert provider.calls("wrap", "ok") == 1
-    assert sum(provider.calls(one, outcome) for one in OPERATIONS for outcome in OUTCOMES) == 6
+    assert sum(provider.calls(operation, outcome) for operation in OPERATIONS for outcome in OUTCOMES) == 6

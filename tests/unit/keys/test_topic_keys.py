@@ -186,7 +186,7 @@ async def test_a_topic_moves_to_the_key_its_setting_names(world: World) -> None:
         await keys.prepare({TOPIC: ""})
         segment = sealed(keys)
         await keys.prepare({TOPIC: "payroll"})
-        assert {one.wrapped.key_id for one in keys.wrapped()} == {made}
+        assert {item.wrapped.key_id for item in keys.wrapped()} == {made}
         assert opens(keys, segment)
         await keys.prepare({TOPIC: "no-such-key"})
         assert "no key 'no-such-key'" in keys.failure(TOPIC) and keys.waiting_topics == 1

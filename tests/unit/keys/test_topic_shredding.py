@@ -85,7 +85,7 @@ class TestShredding:
                 await operations.rotate("")
             assert operations.running is None
             assert "orders" in site.image.topics
-            assert [one.current for one in (await operations.inventory()).keks] == [True]
+            assert [kek.current for kek in (await operations.inventory()).keks] == [True]
 
     @pytest.mark.parametrize("failure", [KeyRefused("not allowed"), ProviderUnavailable("out of reach")])
     async def test_a_provider_that_makes_no_new_key_is_noticed_too(
@@ -107,7 +107,7 @@ class TestShredding:
         async with site.process() as operations:  # back under the default
             await operations.rewrap()
             await operations.shred("orders", "user:a", accept_plaintext=False)
-            named = [one.state for one in site.world.provider.describe("payments")]
+            named = [item.state for item in site.world.provider.describe("payments")]
             assert (states(site), named) == (["destroyed", "enabled"], ["destroyed", "enabled"])
 
     async def test_the_fresh_kek_never_wraps_what_is_shredded(self, site: Site) -> None:

@@ -210,11 +210,11 @@ def test_a_version_that_may_not_decrypt_is_refused_and_a_trimmed_one_gone(
     server.keys["rivven"].min_decryption = 2
     with pytest.raises(KeyRefused, match="min_decryption_version"):
         provider.unwrap(old, CONTEXT)
-    assert [one.state for one in provider.describe("")] == ["disabled", "enabled"]
+    assert [item.state for item in provider.describe("")] == ["disabled", "enabled"]
     assert provider.destroy(old.key_id).complete
     with pytest.raises(KeyGone, match="version 1 of rivven was destroyed"):
         provider.unwrap(old, CONTEXT)
-    assert [one.state for one in provider.describe("")] == ["destroyed", "enabled"]
+    assert [item.state for item in provider.describe("")] == ["destroyed", "enabled"]
 
 
 def test_versions_are_destroyed_from_the_oldest_on(server: TransitServer, provider: VaultProvider) -> None:
@@ -224,7 +224,7 @@ def test_versions_are_destroyed_from_the_oldest_on(server: TransitServer, provid
         wrapped.append(provider.wrap("", PLAIN, CONTEXT))
     with pytest.raises(KeyRefused, match="before version 1"):
         provider.destroy("rivven:v2")
-    assert all(provider.unwrap(one, CONTEXT) == PLAIN for one in wrapped), "nothing was touched"
+    assert all(provider.unwrap(item, CONTEXT) == PLAIN for item in wrapped), "nothing was touched"
     for version in (1, 2):
         assert provider.destroy(f"rivven:v{version}").complete
     with pytest.raises(KeyRefused, match="current"):

@@ -321,7 +321,7 @@ def test_a_plain_segment_in_place_of_a_sealed_one(
             b.run(b.log.reader.read_cold(offset, 1 << 20, offset + 2, at_least_one=True))
     assert not b.log.online
     name = path.rpartition("/")[2]
-    said = [one.getMessage() for one in caplog.records if "is offline" in one.getMessage()]
+    said = [record.getMessage() for record in caplog.records if "is offline" in record.getMessage()]
     assert len(said) == 1 and f"{path}, position 0: {name} is not sealed" in said[0]
     assert len(b.read_all(b.open(1))) == 4, "others go on"
 

@@ -299,8 +299,8 @@ async def sealed() -> Disk:
 async def test_a_sealed_file_shows_no_record_and_a_plain_one_does(sealed: Disk) -> None:
     plain = Disk()
     await plain.open()
-    for one in (plain, sealed):
-        await one.commit("marker")
+    for item in (plain, sealed):
+        await item.commit("marker")
     assert b"marker" in plain.files.content(PATH)
     assert b"marker" not in sealed.files.content(PATH)
 

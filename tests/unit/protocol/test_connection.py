@@ -122,7 +122,7 @@ def test_the_limit_before_and_after_authentication() -> None:
 
 def test_frames_before_a_malformed_one_are_handed_out_and_the_failure_is_kept() -> None:
     connection = Connection()
-    assert [bytes(one.data) for one in feed(connection, framed(b"first") + b"\x80\0\0\0")] == [b"first"]
+    assert [bytes(item.data) for item in feed(connection, framed(b"first") + b"\x80\0\0\0")] == [b"first"]
     assert isinstance(connection.failure, MalformedFrameSize)
 
 

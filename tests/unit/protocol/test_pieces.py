@@ -46,7 +46,8 @@ def test_a_short_message_is_not_copied() -> None:
 
 
 @pytest.mark.parametrize(
-    "request_", [pytest.param(one[3], id=f"{one[0].name}-{one[1]}") for one in wide_requests(ELEMENTS)]
+    "request_",
+    [pytest.param(request[3], id=f"{request[0].name}-{request[1]}") for request in wide_requests(ELEMENTS)],
 )
 def test_every_request_that_takes_a_list_can_be_cut(request_: Any) -> None:
     parts = list(pieces(request_, 50))
@@ -60,7 +61,7 @@ def test_a_request_and_its_answer_are_cut_at_the_same_places() -> None:
     answer = m.DeleteGroupsResponse(results=[result(group_id=name) for name in request.groups_names])
     cut = list(abreast(request, answer, size=3))
     assert [len(asked.groups_names) for asked, _ in cut] == [3, 3, 1]
-    assert all(asked.groups_names == [one.group_id for one in said.results] for asked, said in cut)
+    assert all(asked.groups_names == [result.group_id for result in said.results] for asked, said in cut)
     assert list(abreast(request, answer)) == [(request, answer)]
 
 

@@ -64,7 +64,7 @@ class OneTopic:
         ([AllowAll(), Raising()], False),
         ([AllowAll(), Mute()], False),
     ],
-    ids=lambda value: "+".join(type(one).__name__ for one in value) if isinstance(value, list) else None,
+    ids=lambda value: "+".join(type(item).__name__ for item in value) if isinstance(value, list) else None,
 )
 def test_a_chain_allows_if_somebody_does_and_nobody_denies(engines: list[Authorizer], allowed: bool) -> None:
     access = Access(ALICE, AuthorizerChain({str(i): engine for i, engine in enumerate(engines)}))
@@ -75,7 +75,7 @@ def test_a_chain_allows_if_somebody_does_and_nobody_denies(engines: list[Authori
     )
     assert access.authorized_operations(TOPIC, "orders") == (VALID_BITS[TOPIC] if allowed else 0)
     assert access.allowed_cluster(Operation.CREATE) is allowed
-    if not any(isinstance(one, Miscounting) for one in engines):
+    if not any(isinstance(engine, Miscounting) for engine in engines):
         assert access.allowed_any(WRITE, TOPIC) is allowed
 
 
@@ -117,7 +117,7 @@ def test_a_scope_is_a_ceiling_for_everyone(super_users: tuple[str, ...]) -> None
     other = ORDERS._replace(resource_name="invoices")
     assert chain.decide(scoped, ORDERS).allowed
     assert chain.decide(scoped, other) == Decision.deny("out of scope", engine=SCOPE)
-    assert [one.allowed for one in chain.authorize(scoped, [ORDERS, other])] == [True, False]
+    assert [item.allowed for item in chain.authorize(scoped, [ORDERS, other])] == [True, False]
     assert chain.authorize_any(scoped, READ, TOPIC).allowed
     nothing = replace(ALICE, scope=())
     assert not chain.decide(nothing, ORDERS).allowed
@@ -136,7 +136,7 @@ def test_a_scope_nobody_can_evaluate_lets_nothing_through() -> None:
     scoped = replace(ALICE, scope=("topic:orders:produce",))
     assert not chain.decide(scoped, ORDERS).allowed
     assert not chain.authorize_any(scoped, READ, TOPIC).allowed
-    assert not any(one.allowed for one in chain.authorize(scoped, [ORDERS, ORDERS]))
+    assert not any(item.allowed for item in chain.authorize(scoped, [ORDERS, ORDERS]))
 
 
 def test_the_version_rises_with_every_other_stamp() -> None:
@@ -155,7 +155,7 @@ def test_an_explanation_holds_every_verdict() -> None:
     chain = AuthorizerChain({"deny": DenyAll(), "allow": AllowAll()}, ["User:alice"], OneTopic())
     found = chain.explain(replace(ALICE, scope=("x",)), ORDERS)
     assert [name for name, _ in found.verdicts] == [SUPER_USERS, "deny", "allow", SCOPE]
-    assert [one.verdict for _, one in found.verdicts] == [
+    assert [verdict.verdict for _, verdict in found.verdicts] == [
         Verdict.ALLOW,
         Verdict.DENY,
         Verdict.ALLOW,
@@ -172,7 +172,7 @@ def test_order_never_matters(pair: tuple[list[Decision], list[Decision]]) -> Non
     made, permuted = pair
     decision = combine(made)
     assert combine(permuted).verdict is decision.verdict
-    kinds = {one.verdict for one in made}
+    kinds = {item.verdict for item in made}
     assert decision.allowed is (Verdict.ALLOW in kinds and Verdict.DENY not in kinds)
 
 
@@ -282,7 +282,7 @@ def test_what_steady_engines_say_is_remembered_and_the_others_are_asked_each_tim
     silent.steady = True  # type: ignore[attr-defined]
     chain = AuthorizerChain({"silent": silent, "turning": Turning(*turns)}, stamp=lambda: 0)
     found = [chain.decide(ALICE, ORDERS) for _ in turns]
-    assert [one.verdict for one in found] == list(turns)
+    assert [item.verdict for item in found] == list(turns)
     assert found[0].reason == "silent; turning"
     assert found[2].engine == "turning"
 

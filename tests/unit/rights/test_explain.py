@@ -77,7 +77,7 @@ def test_what_allows_is_named() -> None:
     world = World(rule("Group:staff"))
     found = world.about("user:ann")
     assert found.explanation.decision.rule == "ALLOW WRITE on TOPIC 'orders' for Group:staff from *"
-    assert [(name, one.verdict) for name, one in found.explanation.verdicts] == [
+    assert [(name, verdict.verdict) for name, verdict in found.explanation.verdicts] == [
         ("acl", Verdict.ALLOW),
         ("rbac", Verdict.NO_OPINION),
     ]
@@ -88,7 +88,7 @@ def test_the_advice_is_a_rule_and_the_narrowest_role() -> None:
     world = World()
     world.store.put("orders-writer", Permit("topic:orders", ("produce",)))
     found = world.about("user:ann")
-    assert {one.kind: one.command for one in found.remedies} == {
+    assert {remedy.kind: remedy.command for remedy in found.remedies} == {
         "acl": "rivven acl add --principal user:ann --resource topic:orders --action produce --allow",
         "role": "rivven role grant orders-writer user:ann",
     }
@@ -104,7 +104,7 @@ def test_every_denial_in_the_way_is_named_and_nothing_advised() -> None:
         other=DenyAll(),
     )
     found = world.about("user:ann")
-    assert [one.reason for one in found.denials] == [
+    assert [denial.reason for denial in found.denials] == [
         "DENY WRITE on TOPIC 'orders' for Group:staff from *",
         "DENY ALL on TOPIC prefixed 'ord' for User:* from *",
         "DenyAll",
@@ -119,7 +119,7 @@ def test_super_users_are_limited_by_a_scope_only() -> None:
     assert allowed.explanation.decision.engine == SUPER_USERS
     scoped = Subject(Principal("User", "root"), "10.0.0.1", scope=("topic:invoices:produce",))
     refused = world.explainer.explain(scoped, PRODUCE)
-    assert [one.engine for one in refused.denials] == [SCOPE]
+    assert [denial.engine for denial in refused.denials] == [SCOPE]
 
 
 def test_who_can() -> None:
@@ -143,15 +143,15 @@ def test_who_can() -> None:
 def test_effects() -> None:
     world = World(rule("Group:staff"), rule("User:bob"), rule("Role:consumer", permission=Permission.DENY))
     shown = [
-        (one.verdict, one.operation, one.resource, one.via)
-        for one in world.explainer.effects(world.explainer.subject("user:bob"))
+        (effect.verdict, effect.operation, effect.resource, effect.via)
+        for effect in world.explainer.effects(world.explainer.subject("user:bob"))
     ]
     assert shown[:2] == [
         (Verdict.ALLOW, "WRITE", "topic:orders", "acl: ALLOW WRITE on TOPIC 'orders' for User:bob from *"),
         (Verdict.DENY, "WRITE", "topic:orders", "acl: DENY WRITE on TOPIC 'orders' for Role:consumer from *"),
     ]
     assert (Verdict.ALLOW, "READ", "topic:*", "role:consumer (built-in)") in shown
-    assert [one.via for one in world.explainer.effects(world.explainer.subject("user:root"))] == [
+    assert [effect.via for effect in world.explainer.effects(world.explainer.subject("user:root"))] == [
         "super user"
     ]
     assert world.explainer.unlisted() == []
@@ -183,7 +183,7 @@ def test_every_policy_in_the_way_is_named(tmp_path: Path) -> None:
     found = world_of_policies(tmp_path, POLICIES).about("user:ann")
     place = f"{tmp_path}/a.cedar"
     assert found.denials[0] == found.explanation.decision
-    assert [one.rule for one in found.denials] == [f"broken ({place}:7)", f"closed ({place}:6)"]
+    assert [denial.rule for denial in found.denials] == [f"broken ({place}:7)", f"closed ({place}:6)"]
     assert "failed: integer overflow" in found.denials[0].reason
     assert found.remedies == ()
 
@@ -191,7 +191,7 @@ def test_every_policy_in_the_way_is_named(tmp_path: Path) -> None:
 def test_names_no_policy_can_take_are_one_denial(tmp_path: Path) -> None:
     world = world_of_policies(tmp_path, POLICIES)
     found = world.about("user:ann", Action(WRITE, TOPIC, "\ud800"))
-    assert [one.reason for one in found.denials] == ["the policy engine cannot take these names"]
+    assert [denial.reason for denial in found.denials] == ["the policy engine cannot take these names"]
 
 
 def test_whom_policies_name_is_asked_about(tmp_path: Path) -> None:
@@ -214,7 +214,9 @@ def test_effects_of_policies(tmp_path: Path) -> None:
 
     def effects(member: str) -> list[tuple[Verdict, str, str, str]]:
         found = explainer.effects(explainer.subject(member))
-        return [(one.verdict, one.operation, one.resource, one.via) for one in found if "policy" in one.via]
+        return [
+            (item.verdict, item.operation, item.resource, item.via) for item in found if "policy" in item.via
+        ]
 
     assert effects("user:ann") == [
         (Verdict.ALLOW, "WRITE", "topic:*", f"policy staff-writes ({place}:2), under conditions"),
@@ -244,7 +246,7 @@ def test_effects_of_policies(tmp_path: Path) -> None:
     ],
 )
 def test_questions(action: str, resource: str, operations: list[Operation]) -> None:
-    assert [one.operation for one in parse_question(action, resource)] == operations
+    assert [item.operation for item in parse_question(action, resource)] == operations
 
 
 @pytest.mark.parametrize(

@@ -116,7 +116,7 @@ def test_every_way_to_have_a_role() -> None:
     for name, groups in (("filed", ()), ("bound", ()), ("dynamic", ()), ("x", ("g1",)), ("x", ("a", "g2"))):
         assert may(engine, subject(name, groups), WRITE, TOPIC, "t"), name
     assert not may(engine, subject("x", ("g3",)), WRITE, TOPIC, "t")
-    assert [(one.role, one.member, one.source) for one in directory.bindings()] == [
+    assert [(binding.role, binding.member, binding.source) for binding in directory.bindings()] == [
         ("producer", "User:bound", "file"),
         ("producer", "Group:g1", "file"),
         ("producer", "User:dynamic", "metadata"),

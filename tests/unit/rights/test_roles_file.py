@@ -64,7 +64,7 @@ bindings:
     file = parse_roles(text, "r.yaml", known=["dynamic"])
     assert file.roles[0].description == "ships"
     assert parse_roles(b"roles: {a: {description: }}", "r.yaml").roles[0].description == ""
-    assert [(one.role, one.member, one.where) for one in file.bindings] == [
+    assert [(binding.role, binding.member, binding.where) for binding in file.bindings] == [
         ("shipping", "User:ann", "r.yaml:6"),
         ("shipping", "User:CN=x:y", "r.yaml:6"),
         ("shipping", "Group:warehouse", "r.yaml:7"),
@@ -77,7 +77,7 @@ def test_members_may_be_written_as_in_access_rules() -> None:
     file = parse_roles(
         b"bindings: {admin: {users: ['User:ann', 'user:bob'], groups: ['group:ops']}}", "r.yaml"
     )
-    assert [one.member for one in file.bindings] == ["User:ann", "User:bob", "Group:ops"]
+    assert [binding.member for binding in file.bindings] == ["User:ann", "User:bob", "Group:ops"]
 
 
 @pytest.mark.parametrize("text", [b"", b"roles:\n", b"roles: {}\nbindings:\n", b"# nothing\n"])

@@ -25,7 +25,7 @@ SECRET = "canary-Pa55word?>"
 def test_found_in_disguise(output: str | bytes) -> None:
     found = leaks([SECRET], {"log": output})
     assert found
-    assert all("secret 0 in log" in one and SECRET not in one for one in found)
+    assert all("secret 0 in log" in item and SECRET not in item for item in found)
 
 
 def test_escaped_bytes_are_found_in_a_repr() -> None:

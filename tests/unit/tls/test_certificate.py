@@ -58,7 +58,7 @@ def test_agrees_with_a_real_x509_library(start: datetime, hours: int, name: str)
 def test_chains_in_order_with_text_between() -> None:
     start = datetime(2024, 1, 1, tzinfo=UTC)
     chain = [certificate(start, start + timedelta(days=days)) for days in (1, 2, 3)]
-    text = "leaf\n" + "comment\n".join(pem(one) for one in chain) + "end"
+    text = "leaf\n" + "comment\n".join(pem(item) for item in chain) + "end"
     assert [validity(der)[1] - start for der in certificates_in(text)] == [
         timedelta(days=d) for d in (1, 2, 3)
     ]

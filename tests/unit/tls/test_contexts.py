@@ -285,7 +285,7 @@ class TestPeerChains:
 def test_suites_of_tls_1_2_can_be_chosen(pki: DevPki) -> None:
     chosen = ["ECDHE-ECDSA-AES256-GCM-SHA384"]
     found = server_context(config(pki, ciphers=chosen)).get_ciphers()
-    assert [one["name"] for one in found if one["protocol"] != "TLSv1.3"] == chosen
+    assert [item["name"] for item in found if item["protocol"] != "TLSv1.3"] == chosen
 
 
 def test_connections_of_our_own_verify_their_peers(pki: DevPki) -> None:

@@ -26,7 +26,7 @@ async def test_warnings_at_thirty_seven_and_one_day_and_at_the_end(
         caplog.clear()
         watch.look()
         watch.look()
-        told += [(day, one.levelname, one.message.partition(": ")[2]) for one in caplog.records]
+        told += [(day, record.levelname, record.message.partition(": ")[2]) for record in caplog.records]
     assert told == [
         (10, "WARNING", "a certificate of the chain ends in 30.0 days"),
         (33, "WARNING", "a certificate of the chain ends in 7.0 days"),

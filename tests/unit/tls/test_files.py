@@ -77,8 +77,8 @@ def test_no_authority_of_a_bundle_is_left_out_and_a_chain_is_short(
     """A company's bundle, or the system's, has more certificates than any chain."""
     bundle, key = tmp_path / "ca.crt", Authority().key
     authorities = [Authority(f"{number}", key=key) for number in range(CHAIN_MAX + 5)]
-    bundle.write_bytes(b"".join(one.pem for one in authorities))
-    assert read_authorities(bundle, "ca_path") == tuple(one.der for one in authorities)
+    bundle.write_bytes(b"".join(authority.pem for authority in authorities))
+    assert read_authorities(bundle, "ca_path") == tuple(authority.der for authority in authorities)
     leaf = authorities[0].issue()
     leaf.write(tmp_path, "leaf")
     (tmp_path / "leaf.crt").write_bytes(leaf.pem + bundle.read_bytes())

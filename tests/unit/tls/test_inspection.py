@@ -64,9 +64,9 @@ class Recipe:
 
     def but(self, **changed: tuple[x509.ExtensionType, bool] | None) -> Recipe:
         kept = {
-            name: one
-            for name, one in (self.extensions | changed).items()  # type: ignore[operator]
-            if one is not None
+            name: item
+            for name, item in (self.extensions | changed).items()  # type: ignore[operator]
+            if item is not None
         }
         return Recipe(self.subject, self.issuer, self.key, self.signer, kept, self.ends)
 
@@ -103,7 +103,7 @@ LEAF = Recipe(
 
 
 def pem(*certificates: x509.Certificate) -> bytes:
-    return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
+    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
 
 
 def accepted_by_a_strict_client(directory: Path, leaf: x509.Certificate, ca: x509.Certificate) -> bool:
@@ -181,7 +181,7 @@ def test_problems_are_what_a_strict_client_refuses(bent: str, tmp_path: Path) ->
     leaf, ca, problem = BENT[bent]
     file = tmp_path / "both.pem"
     file.write_bytes(pem(leaf().made(), ca().made()))
-    found = [text for one in certificate_facts(file) for text in one.problems]
+    found = [text for fact in certificate_facts(file) for text in fact.problems]
     assert accepted_by_a_strict_client(tmp_path, leaf().made(), ca().made()) is (not found)
     assert problem in " ".join(found)
     assert bool(problem) is bool(found)
@@ -248,12 +248,12 @@ def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
     short = Recipe(CA.subject, CA.issuer, CA_KEY, CA_KEY, CA.extensions, 3 * DAY)
     file.write_bytes(b"a comment\n" + pem(LEAF.made(), short.made()))
     found = chain_expiry(file)
-    assert [(one.path, one.place, one.not_after) for one in found] == [
+    assert [(item.path, item.place, item.not_after) for item in found] == [
         (file, 0, NOW + 10 * DAY),
         (file, 1, NOW + 3 * DAY),
     ]
     assert found[0].not_before == NOW - DAY
-    assert min(one.days_left(NOW + 4 * DAY) for one in found) == -1.0
+    assert min(item.days_left(NOW + 4 * DAY) for item in found) == -1.0
 
 
 def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
@@ -327,7 +327,7 @@ def test_a_list_may_be_larger_than_any_chain(tmp_path: Path) -> None:
     """As large as the broker takes it: tens of thousands of revoked certificates."""
     file = tmp_path / "list.pem"
     file.write_bytes(b"#" * PEM_BYTES_MAX + b"\n" + revocation_list(0xBEEF))
-    assert [one.revoked for one in revocation_list_facts(file)] == [("beef",)]
+    assert [fact.revoked for fact in revocation_list_facts(file)] == [("beef",)]
     assert certificate_facts(file) == []
     file.write_bytes(b"#" * CRL_BYTES_MAX + revocation_list(0xBEEF))
     with pytest.raises(CertificateFileError, match="larger than"):

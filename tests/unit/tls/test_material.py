@@ -79,13 +79,15 @@ class World:
         leaf.write(self.directory, "leaf")
 
     def section(self, name: str) -> TlsSection:
-        section = self.tls.of_listener(next(one for one in self.config.listeners if one.name == name))
+        section = self.tls.of_listener(
+            next(listener for listener in self.config.listeners if listener.name == name)
+        )
         assert section is not None
         return section
 
     def metric(self, name: str) -> dict[tuple[str, ...], float]:
-        family = next(one for one in self.metrics.families() if one.name == name)
-        return {labels: one.value for labels, one in family.children()}  # type: ignore[union-attr]
+        family = next(family for family in self.metrics.families() if family.name == name)
+        return {labels: item.value for labels, item in family.children()}  # type: ignore[union-attr]
 
 
 @pytest.fixture
@@ -133,7 +135,7 @@ async def test_a_change_counts_for_every_section_that_names_the_file(world: Worl
         ("listeners.mtls.tls", "success"): 1,
         ("listeners.mtls.tls", "failure"): 0,
     }
-    assert [(one.action, one.resource, one.result) for one in world.trail.events] == [
+    assert [(event.action, event.resource, event.result) for event in world.trail.events] == [
         ("reload", "tls:server.tls.cert_path", "success"),
         ("reload", "tls:listeners.mtls.tls.cert_path", "success"),
     ]
@@ -150,7 +152,7 @@ async def test_a_broken_pair_is_told_once_and_until_it_is_mended(
         await world.tls.poll_once()
         (world.directory / "leaf.crt").touch()
     assert section.context() is before
-    lines = [one.message for one in caplog.records if one.levelno == logging.ERROR]
+    lines = [record.message for record in caplog.records if record.levelno == logging.ERROR]
     path = world.directory / "leaf.crt"
     assert lines == [
         f"server.tls.cert_path: {path}: holds no PEM certificate; what was in force before stays"

@@ -101,7 +101,7 @@ def test_every_kind_of_key(kind: str, tmp_path: Path) -> None:
     family, _, size = kind.partition("-")
     assert facts[0].key == facts[1].key == f"{family.upper()} {size.replace('p', 'P-')}"
     assert facts[0].version == facts[1].version == 3
-    assert [one.problems for one in facts] == [(), ()]
+    assert [fact.problems for fact in facts] == [(), ()]
     assert facts[0].authority_key_id == facts[1].subject_key_id == pki.key_id(signer.key)
 
 

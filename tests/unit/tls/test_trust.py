@@ -28,7 +28,7 @@ class Clock:
 
 def trust(*anchors: Authority | Issued, crl: bytes = b"", reject_expired: bool = True) -> ClientTrust:
     lists = parse_crls(crl, Clock().now_ms())
-    return ClientTrust([one.der for one in anchors], lists, reject_expired=reject_expired)
+    return ClientTrust([anchor.der for anchor in anchors], lists, reject_expired=reject_expired)
 
 
 def reason(by: ClientTrust, shown: Issued, ahead_s: float = 0, before: tuple[bytes, ...] = ()) -> str | None:
@@ -190,7 +190,7 @@ class TestLists:
             bob, extensions=[point("http://ca/2")]
         )
         by = trust(root, crl=lists)
-        assert [reason(by, one) is None for one in (alice, bob, carol)] == [False, False, True]
+        assert [reason(by, item) is None for item in (alice, bob, carol)] == [False, False, True]
 
     def test_a_list_counts_for_what_it_is_about(self) -> None:
         root = Authority()
@@ -210,7 +210,7 @@ class TestLists:
         lax = trust(root, crl=crl, reject_expired=False)
         assert reason(lax, bob) is None
         assert reason(lax, alice) == "CN=alice is revoked by CN=root"
-        assert [one.issuer for one in lax.expired(Clock().now_ms())] == ["CN=root"]
+        assert [item.issuer for item in lax.expired(Clock().now_ms())] == ["CN=root"]
         assert lax.next_expiry_ms(Clock().now_ms()) is None
 
     def test_of_two_lists_of_one_authority_the_newer_counts(self) -> None:

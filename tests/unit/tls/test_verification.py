@@ -73,7 +73,7 @@ def judged(of: Config, trust: Path | None = None) -> list[Finding]:
 
 
 def bad(found: list[Finding]) -> list[tuple[str, str, str]]:
-    return [(one.key, one.verdict, one.text) for one in found if one.verdict != OK]
+    return [(item.key, item.verdict, item.text) for item in found if item.verdict != OK]
 
 
 def only(found: list[Finding], verdict: str, key: str, text: str) -> None:
@@ -86,7 +86,7 @@ def only(found: list[Finding], verdict: str, key: str, text: str) -> None:
 def test_a_sound_configuration(shop: Workshop) -> None:
     found = judged(config(shop.pair("127.0.0.1", "localhost")), shop.ca)
     assert bad(found) == []
-    assert [one.text.partition(" to ")[0] for one in found] == [
+    assert [item.text.partition(" to ")[0] for item in found] == [
         "counts",
         f"a client that trusts {shop.ca} connects",
     ]
@@ -235,7 +235,7 @@ def test_lists_of_revoked_certificates(
     ago: int, live: int, expired: str, verdict: str, shop: Workshop
 ) -> None:
     tls = asking(shop, crl_path=str(shop.crl(ago=ago, live=live)), crl_expired=expired)
-    [found] = [one for one in judged(tls) if one.key == "server.tls.crl_path"]
+    [found] = [item for item in judged(tls) if item.key == "server.tls.crl_path"]
     assert found.verdict == verdict
     assert "the list of CN=Example CA counts to" in found.text
 
@@ -243,7 +243,7 @@ def test_lists_of_revoked_certificates(
 def test_a_large_list_is_judged_like_any_other(shop: Workshop) -> None:
     path = shop.crl(live=10)
     path.write_bytes(b"#" * (1 << 20) + b"\n" + path.read_bytes())
-    [found] = [one for one in judged(asking(shop, crl_path=str(path))) if one.key == "server.tls.crl_path"]
+    [found] = [item for item in judged(asking(shop, crl_path=str(path))) if item.key == "server.tls.crl_path"]
     assert found.verdict == OK
 
 

@@ -141,10 +141,10 @@ def test_a_filter_that_leaves_nothing_open_finds_its_rule_without_a_search(machi
     """Who removes rules one by one names each of them completely."""
     do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     for rule in (RULE, PREFIXED, WILDCARD, OTHER):
-        whole = AclFilter(*(getattr(rule, one.name) for one in fields(AclBinding)))
+        whole = AclFilter(*(getattr(rule, field.name) for field in fields(AclBinding)))
         assert named(machine.image, whole) == matching(machine.image.acls[1], whole)
-        for one in fields(AclFilter):
-            assert named(machine.image, replace(whole, **{one.name: one.default})) is None
+        for field in fields(AclFilter):
+            assert named(machine.image, replace(whole, **{field.name: field.default})) is None
         assert named(machine.image, replace(whole, pattern_type=PatternType.MATCH)) is None
 
 

@@ -40,7 +40,7 @@ def test_the_stored_verifier_is_the_one_of_the_password(machine: MetadataMachine
     assert image.scram_verifier("ann", SHA_256) == derive_verifier(SHA_256, "pw", SALT, 4096)
     assert image.scram_verifier("ann", SHA_512) == derive_verifier(SHA_512, "pw", SALT, 4096)
     assert image.scram_users() == ["ann"]
-    assert [one.mechanism for one in image.scram_credentials("ann")] == [SHA_256, SHA_512]
+    assert [credential.mechanism for credential in image.scram_credentials("ann")] == [SHA_256, SHA_512]
 
 
 def test_after_deletion_there_is_no_credential_left_to_log_in_with(machine: MetadataMachine) -> None:

@@ -87,9 +87,9 @@ def test_one_more_is_refused(most: int, command: Callable[[int], Any], code: Err
         for event in outcome.events:
             machine.apply(event)
         reply = outcome.replies[0][1]
-        for one in reply if isinstance(reply, list) else ():
-            if isinstance(one, RivvenError):
-                raise one
+        for item in reply if isinstance(reply, list) else ():
+            if isinstance(item, RivvenError):
+                raise item
         return reply
 
     for number in range(most):

@@ -70,7 +70,7 @@ def test_what_is_revoked_is_refused_and_can_be_taken_back(
     stored = world.submit(Revoke(replace(entry, reason="stolen")))
     assert "stolen" in str(world.family.reason(credential))
     assert world.family.version == world.machine.image.version == 1
-    assert [one.id for one in world.family.entries()] == [stored.id]
+    assert [entry.id for entry in world.family.entries()] == [stored.id]
     world.submit(TakeBack(stored.id))
     assert world.family.reason(credential) is None
     assert len(world.family) == 0
@@ -118,7 +118,7 @@ def test_what_is_past_its_end_goes_with_the_next_change(world: World) -> None:
     world.submit(Revoke(Revocation(JWT_ID, "new", forget_after_ms=5000)), now_ms=499)
     assert len(world.family) == 2
     world.submit(Revoke(Revocation(JWT_ID, "newer")), now_ms=500)
-    assert [one.value for one in world.family.entries()] == ["new", "newer"]
+    assert [entry.value for entry in world.family.entries()] == ["new", "newer"]
 
 
 ORIGIN_JWT = TokenOrigin("jwt", "id-1", "https://issuer", "alice", issued_at_ms=1000)
@@ -152,7 +152,7 @@ def test_the_same_again_replaces_even_after_its_end(world: World) -> None:
     first = world.submit(Revoke(Revocation(JWT_ID, "id-1", forget_after_ms=500)))
     second = world.submit(Revoke(Revocation(JWT_ID, "id-1", reason="again")), now_ms=600)
     assert first.id == second.id
-    assert [one.reason for one in world.family.entries()] == ["again"]
+    assert [entry.reason for entry in world.family.entries()] == ["again"]
 
 
 def test_there_is_an_end_to_how_many(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -144,7 +144,7 @@ def test_the_tokens_of_an_owner_end_together(machine: MetadataMachine) -> None:
     run(machine, issue("two", number=2))
     run(machine, issue("bobs", number=3, owner=BOB))
     assert run(machine, t.RevokeTokensOf(ALICE)) == 2
-    assert {one.token_id for one in tokens(machine) if one.state(NOW) == "active"} == {"bobs"}
+    assert {token.token_id for token in tokens(machine) if token.state(NOW) == "active"} == {"bobs"}
     assert run(machine, t.RevokeTokensOf(ALICE)) == 0
 
 
@@ -214,7 +214,7 @@ def test_ended_tokens_are_listed_for_a_week_and_make_room_when_it_is_short(
     assert outcome.events[0] == TokensForgotten(("one",))
     monkeypatch.setattr(t, "TOKENS_MAX", 2)
     run(machine, issue("three", number=3), NOW + 1000)
-    assert [one.token_id for one in tokens(machine)] == ["two", "three"]
+    assert [token.token_id for token in tokens(machine)] == ["two", "three"]
     assert code_of(machine, issue("four", number=4), NOW + 1000) is ErrorCode.POLICY_VIOLATION
 
 

@@ -70,11 +70,11 @@ def test_with_the_last_credential_of_a_user_its_tokens_end_in_the_same_step(mach
         do(machine, issue(f"token{number}", number=number, owner=owner, creator=owner))
     tokens = machine.image.of(Tokens)
     do(machine, AlterScram(deletions=(ScramDeletion("ann", SHA_256.code),)))
-    assert [one.state(1) for one in tokens] == ["active", "active", "active"]
+    assert [token.state(1) for token in tokens] == ["active", "active", "active"]
     do(machine, AlterScram(deletions=(ScramDeletion("ann", SHA_512.code),)))
-    assert [one.state(1) for one in tokens] == ["revoked", "revoked", "active"]
+    assert [token.state(1) for token in tokens] == ["revoked", "revoked", "active"]
     do(machine, StoreScram("ann", ANN, new=True))
-    assert [one.state(1) for one in tokens] == ["revoked", "revoked", "active"]
+    assert [token.state(1) for token in tokens] == ["revoked", "revoked", "active"]
 
 
 def test_groups_are_added_and_removed_one_by_one_and_kept_sorted(machine: MetadataMachine) -> None:

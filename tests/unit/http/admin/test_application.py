@@ -167,9 +167,9 @@ async def test_a_caller_gets_what_the_row_says(served: Served, rows: Rows) -> No
 
 async def test_lists_come_in_pages(served: Served) -> None:
     first = json.loads((await served.ask("/v1/things?limit=2", headers=JSON)).body)
-    assert ([one["name"] for one in first["items"]], first["next"]) == (["a", "b"], "b")
+    assert ([item["name"] for item in first["items"]], first["next"]) == (["a", "b"], "b")
     second = json.loads((await served.ask("/v1/things?limit=2&after=b", headers=JSON)).body)
-    assert ([one["name"] for one in second["items"]], second["next"]) == (["c"], None)
+    assert ([item["name"] for item in second["items"]], second["next"]) == (["c"], None)
     for query in ("limit=0", "limit=x", "offset=1", "limit=1&limit=2000"):
         assert problem(await served.ask(f"/v1/things?{query}", headers=JSON))["fields"]
 

@@ -173,11 +173,11 @@ async def test_requests_on_one_connection_each_prove_who_sends_them(served: Serv
 
 async def test_too_many_or_too_large_headers(served: Served) -> None:
     many = b"".join(b"X-%d: y\r\n" % number for number in range(HEADERS_MAX))
-    assert [one.status for one in await served.raw(GET + many + b"\r\n")] == [431]
+    assert [item.status for item in await served.raw(GET + many + b"\r\n")] == [431]
     # All at once it is read whole and refused; in pieces it is not even kept.
-    assert [one.status for one in await served.raw(GET + b"X: " + b"y" * 40_000 + b"\r\n\r\n")] == [431]
-    assert [one.status for one in await served.raw(GET + b"X: " + b"y" * 40_000)] == [400]
-    assert [one.status for one in await served.raw(b"GET /" + b"y" * 40_000)] == [400]
+    assert [item.status for item in await served.raw(GET + b"X: " + b"y" * 40_000 + b"\r\n\r\n")] == [431]
+    assert [item.status for item in await served.raw(GET + b"X: " + b"y" * 40_000)] == [400]
+    assert [item.status for item in await served.raw(b"GET /" + b"y" * 40_000)] == [400]
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ async def test_too_many_or_too_large_headers(served: Served) -> None:
     ],
 )
 async def test_what_is_not_http(served: Served, garbage: bytes, status: int) -> None:
-    assert [one.status for one in await served.raw(garbage + b"\r\n\r\n" * 10)] == [status]
+    assert [item.status for item in await served.raw(garbage + b"\r\n\r\n" * 10)] == [status]
 
 
 async def test_a_websocket_is_not_opened(served: Served) -> None:

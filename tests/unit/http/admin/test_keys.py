@@ -138,7 +138,7 @@ def world(keys: Keys) -> World:
 async def test_what_is_under_which_key(world: World, keys: Keys) -> None:
     shown = await world("GET", "")
     assert (shown.provider, shown.newest_percent, shown.running) == ("file", 0.0, None)
-    assert [(one.key_id, one.topic_keys, one.bytes, one.current) for one in shown.keys] == [
+    assert [(key.key_id, key.topic_keys, key.bytes, key.current) for key in shown.keys] == [
         ("k1", 1, 200, False),
         ("k2", 0, 0, True),
     ]
@@ -206,7 +206,7 @@ async def test_certificates_in_order(world: World) -> None:
 
 async def test_public_keys(world: World, keys: Keys) -> None:
     shown = await world("GET", "/signing/{name}", {"name": "erasure"})
-    assert [(one.key_id, one.current) for one in shown.items] == [("aa", True), ("bb", False)]
+    assert [(item.key_id, item.current) for item in shown.items] == [("aa", True), ("bb", False)]
     assert (await world("POST", "/signing/{name}/rotate", {"name": "audit"})).key_id == "cc"
     assert keys.asked == [("sign", "audit")]
 

@@ -32,8 +32,8 @@ def page_of(names: list[str], limit: int, after: str) -> Listing[Thing]:
 @given(st.sets(st.text(min_size=1, max_size=5), max_size=40), st.integers(1, 10))
 def test_pages_together_are_the_list(names: set[str], limit: int) -> None:
     pages = pages_of(list(names), limit)
-    assert [name for one in pages for name in one] == sorted(names)
-    assert all(len(one) == limit for one in pages[:-1])
+    assert [name for page in pages for name in page] == sorted(names)
+    assert all(len(page) == limit for page in pages[:-1])
     assert len(pages) == max(1, -(-len(names) // limit))
 
 

@@ -40,7 +40,7 @@ async def listed(chain: AuthorizerChain, **query: object) -> tuple[list[dict[str
 async def test_policies_in_order_of_their_ids(tmp_path: Path) -> None:
     chain = AuthorizerChain({"allow": AllowAll(), "cedar": authorizer(tmp_path, POLICIES)})
     items, more = await listed(chain)
-    assert [(one["id"], one["effect"], one["line"]) for one in items] == [
+    assert [(item["id"], item["effect"], item["line"]) for item in items] == [
         ("a", "permit", 3),
         ("b", "forbid", 2),
     ]
@@ -48,9 +48,9 @@ async def test_policies_in_order_of_their_ids(tmp_path: Path) -> None:
     assert str(items[0]["text"]).startswith('@id("a") permit')
     assert more is None
     items, more = await listed(chain, limit=1)
-    assert ([one["id"] for one in items], more) == (["a"], "a")
+    assert ([item["id"] for item in items], more) == (["a"], "a")
     items, _ = await listed(chain, limit=1, after="a")
-    assert [one["id"] for one in items] == ["b"]
+    assert [item["id"] for item in items] == ["b"]
 
 
 async def test_where_cedar_does_not_decide_there_are_none() -> None:

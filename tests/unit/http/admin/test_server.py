@@ -96,9 +96,9 @@ async def test_tls_gets_nothing_from_a_plain_port(pki: Pki) -> None:
 async def test_each_connection_takes_the_context_that_is_current(pki: Pki, tmp_path: Path) -> None:
     other = make_pki(tmp_path / "other", "other")
     contexts = []
-    for one in (pki, other):
+    for item in (pki, other):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(one.certificate, one.key)
+        context.load_cert_chain(item.certificate, item.key)
         contexts.append(context)
     async with serving(ROWS, pki) as served:
         assert (await served.ask("/v1/me")).status == 401, "what answers is built now and stays"

@@ -74,7 +74,7 @@ async def test_in_pages() -> None:
         world.connect(f"user-{number}")
     first = await world("GET", limit=3)
     rest = await world("GET", limit=3, after=first.next)
-    names = [one.principal for page in (first, rest) for one in page.items]
+    names = [item.principal for page in (first, rest) for item in page.items]
     assert names == [f"User:user-{number}" for number in range(5)]
     assert rest.next is None
 

@@ -12,7 +12,7 @@ from tests.unit.http.admin.test_keys import Keys, World
 async def test_with_encryption_the_key_service_is_asked_for_both(name: str) -> None:
     keys = Keys()
     world = World(keys)
-    assert [one.key_id for one in (await world("GET", "/signing/{name}", {"name": name})).items] == [
+    assert [item.key_id for item in (await world("GET", "/signing/{name}", {"name": name})).items] == [
         "aa",
         "bb",
     ]

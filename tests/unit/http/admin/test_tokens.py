@@ -96,7 +96,7 @@ async def test_everybody_manages_its_own(world: TokenWorld, call: Caller) -> Non
     assert info.expires_at_ms == info.max_expires_at_ms == world.clock.now_ms() + HOUR
     assert made.token not in repr(made)
     assert made.kafka_password not in repr(made)
-    assert [one.id for one in (await call("GET", LIST)).items] == [info.id]
+    assert [item.id for item in (await call("GET", LIST)).items] == [info.id]
     assert (await call("GET", ONE, token_id=info.id)) == info
     rotated = await call("POST", ROTATE, token_id=info.id, overlap_ms=1000)
     assert rotated.token != made.token
@@ -144,7 +144,7 @@ async def test_those_of_others_take_permissions(world: TokenWorld, call: Caller)
     assert await call.status("POST", ROTATE, **of_bob) == 403
     assert await call.status("POST", LIST, name="x", owner="User:bob") == 403
     await world.allow("alice", Operation.DESCRIBE_TOKENS, ResourceType.USER, "User:bob")
-    assert [one.id for one in (await call("GET", LIST)).items] == [token.token_id]
+    assert [item.id for item in (await call("GET", LIST)).items] == [token.token_id]
     assert (await call("GET", LIST, query={"owner": "User:alice"})).items == []
     assert await call.status("DELETE", ONE, **of_bob) == 403, "seeing is not changing"
     await world.allow("alice", Operation.CREATE_TOKENS, ResourceType.USER, "User:bob")

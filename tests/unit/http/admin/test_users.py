@@ -108,9 +108,9 @@ async def test_a_random_password_is_said_once(world: World) -> None:
 
 async def test_of_two_who_make_the_same_user_at_once_one_hears_that_there_is_one(world: World) -> None:
     passwords = (PASSWORD, "Other-Pa55word")
-    calls = (world.call("POST", LIST, name="ann", password=one) for one in passwords)
+    calls = (world.call("POST", LIST, name="ann", password=password) for password in passwords)
     made = await asyncio.gather(*calls, return_exceptions=True)
-    codes = [getattr(one, "code", None) for one in made]
+    codes = [getattr(item, "code", None) for item in made]
     assert set(codes) == {None, ErrorCode.DUPLICATE_RESOURCE}, "whichever came first"
     assert isinstance(await world.passwords.verify("ann", passwords[codes.index(None)], "h"), Authenticated)
 
@@ -155,7 +155,7 @@ async def test_names_that_are_taken_or_cannot_be(world: World) -> None:
     for name in ("*", " ann", "a\nb"):
         problem = await world.refused("POST", LIST, name=name)
         assert (problem.status, problem.fields[0].field) == (422, "body.name")
-    assert [one.name for one in (await world.call("GET", LIST)).items] == ["ann", "fred"]
+    assert [item.name for item in (await world.call("GET", LIST)).items] == ["ann", "fred"]
 
 
 async def test_one_user_too_many_is_refused_before_its_password_is_hashed(

@@ -72,7 +72,7 @@ def test_files_of_policies_answer_as_all_policies(
         for i, (effect, principal, action, resource, condition) in enumerate(chosen)
     )
     found = book(tmp_path, text or "// none").policies
-    outcome = Evaluator({key: one.json for key, one in found.items()}).evaluate(
+    outcome = Evaluator({key: item.json for key, item in found.items()}).evaluate(
         asker, operation, ResourceType.TOPIC, name
     )
     allowed, reasons, errors = everything_at_once(text, asker, operation.name.capitalize(), name)
@@ -87,8 +87,8 @@ def test_files_of_policies_answer_as_all_policies(
 
 def everything_at_once(text: str, asker: Asker, action: str, topic: str) -> tuple[bool, list[str], list[str]]:
     uid = {"type": "User", "id": asker.user}
-    parents = [{"type": "Group", "id": one} for one in asker.groups]
-    parents += [{"type": "Role", "id": one} for one in asker.roles]
+    parents = [{"type": "Group", "id": group} for group in asker.groups]
+    parents += [{"type": "Role", "id": role} for role in asker.roles]
     entities = [
         {"uid": uid, "attrs": {"name": asker.user}, "parents": parents},
         {"uid": {"type": "Topic", "id": topic}, "attrs": {"name": topic}, "parents": []},
@@ -106,14 +106,14 @@ def test_nobody_is_asked_where_no_policy_can_speak(tmp_path: Path) -> None:
     found = book(
         tmp_path, '@id("x") permit(principal == User::"u", action == Action::"Read", resource);'
     ).policies
-    evaluator = Evaluator({key: one.json for key, one in found.items()})
+    evaluator = Evaluator({key: item.json for key, item in found.items()})
     asker = Asker("\ud800", (), (), None, {})  # Cedar cannot even take the name
     assert not evaluator.evaluate(asker, Operation.READ, ResourceType.TOPIC, "t").permits
 
 
 def test_errors_name_the_policy(tmp_path: Path) -> None:
     found = book(tmp_path, '@id("x") permit(principal, action, resource) when { context.tls };').policies
-    outcome = Evaluator({key: one.json for key, one in found.items()}).evaluate(
+    outcome = Evaluator({key: item.json for key, item in found.items()}).evaluate(
         Asker("u", (), (), None, {}), Operation.READ, ResourceType.TOPIC, "t"
     )
     assert outcome.errors == [("x", "record does not have the attribute `tls`")]
@@ -124,7 +124,7 @@ def test_a_user_may_be_the_resource_of_its_own_question(tmp_path: Path) -> None:
     found = book(
         tmp_path, '@id("x") permit(principal, action, resource) when { resource == principal };'
     ).policies
-    evaluator = Evaluator({key: one.json for key, one in found.items()})
+    evaluator = Evaluator({key: item.json for key, item in found.items()})
     for name, expected in (("u", ["x"]), ("v", [])):
         asker = Asker("u", ("g",), (), ("topic:a:produce",), {})
         assert (

@@ -31,10 +31,10 @@ def test_a_forbid_of_everything_is_refused(tmp_path: Path, scope: str, refused: 
 
 
 def test_every_action_by_name_is_every_action(tmp_path: Path) -> None:
-    every = sorted(f'Action::"{ACTIONS[one]}"' for valid in VALID_OPERATIONS.values() for one in valid)
+    every = sorted(f'Action::"{ACTIONS[item]}"' for valid in VALID_OPERATIONS.values() for item in valid)
     text = '@id("x") forbid(principal, action in [{}], resource);'
-    assert [one.level for one in findings(tmp_path, text.format(", ".join(every)))] == ["error"]
-    assert not findings(tmp_path, text.format(", ".join(one for one in every if "Read" not in one)))
+    assert [finding.level for finding in findings(tmp_path, text.format(", ".join(every)))] == ["error"]
+    assert not findings(tmp_path, text.format(", ".join(item for item in every if "Read" not in item)))
 
 
 def test_a_condition_that_is_none_does_not_help(tmp_path: Path) -> None:

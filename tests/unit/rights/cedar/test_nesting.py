@@ -120,12 +120,12 @@ TERMS = st.recursive(
 def _flat(node: object) -> object:
     """Chains as lists, however they are bracketed."""
     if isinstance(node, list):
-        return [_flat(one) for one in node]
+        return [_flat(item) for item in node]
     if not isinstance(node, dict) or not node:
         return node
     (name, value), *more = node.items()
     if more or name not in ("||", "&&"):
-        return {key: _flat(one) for key, one in node.items()}
+        return {key: _flat(item) for key, item in node.items()}
     members: list[object] = []
     for side in (_flat(value["left"]), _flat(value["right"])):
         members += side[name] if isinstance(side, dict) and list(side) == [name] else [side]
