@@ -65,6 +65,7 @@ def main() -> int:
         command = [
             "make",
             "test",
+            "MARKS=not nightly",
             f"PYTHON={python}",
             f"VENV=.venv/pythons/{name}",
             f"TESTS={' '.join(tests())}",
