@@ -22,6 +22,7 @@ from typing import Any, Final
 from benches.report import Report
 from benches.wide_requests import wide_requests
 from rivven.protocol.api import ApiKey
+from rivven.protocol.messages import DeleteTopicsRequest
 from tests.conformance.client import Client
 from tests.conformance.wire import Closed
 from tests.shipped.broker import ShippedBroker
@@ -43,6 +44,7 @@ class TurnsBench:
     def __init__(self, report: Report, directory: Path) -> None:
         self._report = report
         self._file = directory / "turns.json"
+        self._between: list[float] = []
         program = directory / "rivven-measured"
         program.write_text(f'#!/bin/sh\nexec {sys.executable} -m benches.loop_turns "$@"\n')
         program.chmod(0o700)
@@ -62,6 +64,12 @@ class TurnsBench:
                         request = self._fewer(key, name, COSTLY[key])
                     tries = 1 if connection is admin else TRIES_MAX
                     self._ask(f"{key.name} {name}, {who}", tries, connection, key, version, request)
+            names = [f"wide-{number:06d}" for number in range(COSTLY[ApiKey.CREATE_TOPICS])]
+            deletion = DeleteTopicsRequest(topic_names=names)
+            self._ask(
+                "DELETE_TOPICS all that exist, administrator", 1, admin, ApiKey.DELETE_TOPICS, 5, deletion
+            )
+            self._add("between the requests", max(self._between[1:]))  # The first holds the broker's start.
 
     @staticmethod
     def _fewer(key: ApiKey, name: str, elements: int) -> Any:
@@ -73,7 +81,7 @@ class TurnsBench:
         longest, refused = float("inf"), ""
         while tries and longest > TURN_TARGET_MS:
             tries -= 1
-            self._longest()
+            self._between.append(self._longest())
             try:
                 with Client(connection) as client:
                     client.send(key, version, request)
@@ -81,8 +89,10 @@ class TurnsBench:
             except Closed:
                 refused = ", refused"
             longest = min(longest, self._longest())
-        target = f"<= {TURN_TARGET_MS:.0f}"
-        self._report.add("longest turn", "Rivven", case + refused, longest, "ms", target)
+        self._add(case + refused, longest)
+
+    def _add(self, case: str, longest: float) -> None:
+        self._report.add("longest turn", "Rivven", case, longest, "ms", f"<= {TURN_TARGET_MS:.0f}")
 
     def _longest(self) -> float:
         """Milliseconds since it was last asked."""

@@ -11,7 +11,7 @@ from rivven.api.gate import Gate
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.network import Network
-from rivven.app.process import settle_again
+from rivven.app.process import settle_late_imports
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
@@ -128,7 +128,7 @@ class Administration:
             self._judge_certificates(self._server, section, tls, auditing.trail)
         context = section.context if section is not None else None
         networks = _networks(self._config)
-        self._server.open(admission, context, build, settle_again, networks=networks)
+        self._server.open(admission, context, build, settle_late_imports, networks=networks)
 
     async def start(self) -> None:
         """Serve; done after the Kafka listeners accept, so that they do not wait for its imports."""

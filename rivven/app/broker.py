@@ -31,6 +31,7 @@ from rivven.app.handlers import build_handlers
 from rivven.app.limiting import Limiting, build_admission, record_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.network import Network, asks_for_certificates
+from rivven.app.process import settle_after_growth
 from rivven.app.secrets import decoy_key, token_key
 from rivven.app.storage import Storage
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
@@ -130,6 +131,8 @@ class Broker:
         await replicas.sync_with(metadata.image)
         await self._storage.forget_unknown(metadata.image.topics_by_id)
         follow_metadata(metadata, replicas, self._tasks)
+        settling = settle_after_growth(lambda: directory.lasting_objects + metadata.image.lasting_objects)
+        self._tasks.spawn(settling, "settle after growth")
         audit_signing = AuditSigning(self._auditing, self._storage.secrets)
         if self._storage.encryption is not None:
             from rivven.app.key_service import start_key_operations  # Only encryption needs these.

@@ -12,14 +12,10 @@ from collections.abc import AsyncIterator
 from uuid import UUID
 
 from rivven.app.limiting import topic_names
-from rivven.app.process import settle_again
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
-from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicEvent
-from rivven.cluster.metadata.users import Credentials
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
@@ -27,9 +23,6 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.log.workers import WorkerPool
 from rivven.telemetry import Metrics
-
-OBJECTS_TO_SETTLE = 10_000
-"""The number of new lasting objects from which `settle_again` is worthwhile."""
 
 
 def make_metadata(config: Config, storage: Storage, clock: Clock, tasks: Tasks) -> MetadataService:
@@ -68,24 +61,18 @@ async def open_metadata(metadata: MetadataService, storage: Storage) -> None:
         )
 
 
-def _lasting_objects(image: MetadataImage) -> int:
-    """Roughly how many objects the garbage collector would scan for partitions, users and rules."""
-    return 20 * image.partition_count + 4 * image.of(Credentials).user_count + image.of(Acls).count
-
-
 def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks) -> None:
     """Effects follow commit: one task at a time brings the partitions up to the newest image."""
     changed = asyncio.Event()
     topic_ids: set[UUID] = set()
     defaults = metadata.topic_defaults
-    settled = _lasting_objects(metadata.image)
 
     def committed(events: tuple[object, ...]) -> None:
         topic_ids.update(event.topic_id for event in events if isinstance(event, TopicEvent))
         changed.set()
 
     async def follow() -> None:
-        nonlocal defaults, settled, topic_ids
+        nonlocal defaults, topic_ids
         while True:
             await changed.wait()
             changed.clear()
@@ -95,11 +82,6 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
                 await replicas.reconfigure_all(defaults, image)
             due, topic_ids = topic_ids, set()
             await replicas.sync_with(image, due)
-            objects = _lasting_objects(image)
-            if objects > settled + OBJECTS_TO_SETTLE:
-                settle_again()
-                settled = objects
-            settled = min(settled, objects)
 
     metadata.on_commit(committed)
     tasks.spawn(follow(), "follow the metadata")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import sys
+from collections.abc import Callable
 
 SWITCH_INTERVAL_S = 0.001
 """How long a Python thread may keep the interpreter while another waits. I/O threads hold it for
@@ -15,6 +17,9 @@ the default of 5 ms would show in the loop's latency whenever one of them does n
 MAPPED_BLOCK_BYTES = 4 << 20
 """Blocks from this size on are mapped one by one. Batches of the usual 1 MiB stay in the heap, where they
 cost no page faults."""
+
+OBJECTS_TO_SETTLE = 10_000
+"""The garbage collector scans so many objects in about 5 ms."""
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -70,7 +75,30 @@ def settle() -> None:
     gc.enable()
 
 
-def settle_again() -> None:
-    """Like `settle`, after late imports or much new metadata. Those can be a million objects, and scanning
-    them for garbage would stall clients for several tenths of a second."""
+def settle_late_imports() -> None:
+    """Like `settle`, for the HTTP listener's late imports. Collecting now would stall clients."""
     gc.freeze()
+
+
+async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
+    """Until cancelled, settle instead of a full collection if many lasting objects are new.
+
+    Partitions, users and rules can be a million objects. Scanning those would stall clients for several
+    tenths of a second. `lasting_objects` estimates their number, and any thread may call it.
+    """
+    settled = lasting_objects()
+
+    def collecting(phase: str, facts: dict[str, int]) -> None:
+        nonlocal settled
+        if facts["generation"] == 2 and phase == "start":
+            objects = lasting_objects()
+            if objects > settled + OBJECTS_TO_SETTLE:
+                gc.freeze()
+                settled = objects
+            settled = min(settled, objects)
+
+    gc.callbacks.append(collecting)
+    try:
+        await asyncio.Event().wait()
+    finally:
+        gc.callbacks.remove(collecting)

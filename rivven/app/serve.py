@@ -19,7 +19,7 @@ from pathlib import Path
 
 from rivven.app.broker import Broker
 from rivven.app.event_loop import loop_factory
-from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_again
+from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.file_events import EVENTS
@@ -68,7 +68,7 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
         sys.stdout.write(line + "\n")
     _announce(broker.ready_facts() | {"event_loop": event_loop}, ready_file)
     await broker.start_metrics()
-    settle_again()
+    settle_late_imports()
     await stop.wait()
     _log.info("stopping: finishing what is in flight")
     if not await broker.drain(config.shutdown_timeout_secs):

@@ -113,7 +113,7 @@ class Decisions:
 
     def __init__(self, *, each: bool) -> None:
         self._each = each
-        self._by_subject: dict[int, tuple[Asking, dict[Asked, _Count]]] = {}
+        self._by_subject: dict[int, tuple[Asking, dict[object, _Count]]] = {}
         """The key is `id(subject)`. The subject is kept alive, so that its id is not reused."""
         self._counts: dict[_Kind, _Count] = {}
         self._seen: dict[_Kind, None] = {}
@@ -179,9 +179,11 @@ class Decisions:
         key = _key(subject, action, decision)
         count = self._counts.get(key)
         if count is None:
-            count = self._counts[key] = _Count(subject, action, decision)
+            count = self._counts[key] = _Count(subject, key, decision)
         count.count += 1
-        self._by_subject.setdefault(id(subject), (subject, {}))[1][action] = count
+        # This tuple equals the action, and the garbage collector stops tracking tuples of plain values.
+        plain = (int(action.operation), int(action.resource_type), action.resource_name)
+        self._by_subject.setdefault(id(subject), (subject, {}))[1][plain] = count
         if not decision.allowed or self._each:
             return self._repeated(count, request_id)
         known = key in self._seen or key in self._seen_earlier

@@ -120,6 +120,7 @@ class LogContext:
         "janitor",
         "keys",
         "limits",
+        "loads",
         "opener",
         "partitions_path",
         "pins",
@@ -151,6 +152,8 @@ class LogContext:
         """Without keys, no segment can be sealed or decrypted."""
         self.hot_memory = HotMemory(limits.hot_tail_bytes)
         self.frames = FrameBuffers()
+        self.loads = 0
+        """How many logs were opened since the start."""
         self.sealed_ahead_bytes = 0
         """Sealed bytes that wait for the writer thread."""
         self.files = files

@@ -173,6 +173,11 @@ class LogDirectory:
     def __iter__(self) -> Iterator[PartitionLog]:
         return iter(list(self._logs.values()))
 
+    @property
+    def lasting_objects(self) -> int:
+        """Roughly how many Python objects the logs hold. A log has twice as many once it was used."""
+        return 20 * (len(self._logs) + min(len(self._logs), self._context.loads))
+
     def __len__(self) -> int:
         return len(self._logs)
 

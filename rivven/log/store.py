@@ -369,6 +369,7 @@ class LogStore:
         loaded.touched = opened.touched
         loaded.never_plain = opened.never_plain
         self.loaded = loaded
+        self.context.loads += 1
         self.log_start_offset = opened.log_start_offset
         self.log_end_offset = self.written_end = self.durable_end = opened.log_end_offset
         self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)

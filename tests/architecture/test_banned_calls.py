@@ -148,7 +148,7 @@ RULES = (
         r"subprocess\..*|multiprocessing\..*|os\.(fork|system|popen|exec\w*|spawn\w*|posix_spawn\w*)|"
         r"asyncio\.create_subprocess_\w+",
         "work on records runs in worker processes; nothing else starts programs",
-        {"rivven.log.workers": "is the place", "rivven.testing.broker": "is about a broker process"},
+        {"rivven.log.workers": "is the place", "rivven.testing.processes": "starts the brokers of tests"},
     ),
     Rule(
         "code from text",
@@ -190,6 +190,7 @@ RULES = (
             "rivven.log.workers": "the environment of its child",
             "rivven_cli.*": "profiles and overrides",
             "rivven_client.profile": "secrets as env:NAME",
+            "rivven.testing.processes": "hands it to a forked broker",
             "rivven_client.credentials": "how to connect, where a program does not say it",
         },
     ),

@@ -59,6 +59,11 @@ class MetadataImage(Image):
         return self.of(Topics).partition_count
 
     @property
+    def lasting_objects(self) -> int:
+        """Roughly how many Python objects the users and the rules hold."""
+        return 4 * self.of(Credentials).user_count + self._acls.count
+
+    @property
     def acls(self) -> tuple[int, tuple[AclBinding, ...]]:
         """The version of the access rules, and the rules."""
         return self._acls.version, self._acls.bindings

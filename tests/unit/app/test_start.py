@@ -1,5 +1,6 @@
 """What start-up says when it is refused, and what it asks of its process."""
 
+import asyncio
 import ctypes
 import errno
 import gc
@@ -10,7 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.process import SWITCH_INTERVAL_S, bound_allocator, raise_descriptor_limit, settle
+from rivven.app.process import (
+    OBJECTS_TO_SETTLE,
+    SWITCH_INTERVAL_S,
+    bound_allocator,
+    raise_descriptor_limit,
+    settle,
+    settle_after_growth,
+)
 from rivven.app.serve import _announce, print_failure
 from rivven.app.storage import open_files
 from rivven.core.failures import ExitCode, StartFailed, address_failure
@@ -64,6 +72,18 @@ def test_settling_freezes_what_exists() -> None:
         assert sys.getswitchinterval() == pytest.approx(SWITCH_INTERVAL_S)
     finally:
         sys.setswitchinterval(before)
+
+
+async def test_a_full_collection_skips_what_has_grown_and_only_then(monkeypatch) -> None:
+    objects, frozen_at = [0], []
+    monkeypatch.setattr(gc, "freeze", lambda: frozen_at.append(objects[-1]))
+    settling = asyncio.ensure_future(settle_after_growth(lambda: objects[-1]))
+    await asyncio.sleep(0)
+    for count in (OBJECTS_TO_SETTLE, OBJECTS_TO_SETTLE + 1, OBJECTS_TO_SETTLE + 2):
+        objects.append(count)
+        gc.collect()
+    settling.cancel()
+    assert frozen_at == [OBJECTS_TO_SETTLE + 1]
 
 
 def test_an_allocator_without_mallopt_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
