@@ -23,6 +23,10 @@ TURN_SECONDS: Final = 0.002
 QUIET_SECONDS: Final = 1.0
 """Full garbage collections resume after this time without long work."""
 
+SLICES_PER_COLLECTION: Final = 16
+"""Young objects are collected at least this often. Python counts allocations minus deallocations, so work
+that frees one object for each new one would pile them up for one long collection."""
+
 NEVER: Final = 1 << 30
 """A threshold that a generation of the garbage collector never reaches."""
 
@@ -93,10 +97,14 @@ class _PatientCollector:
     def __init__(self) -> None:
         self._threshold: tuple[int, int, int] | None = None
         self._asked = False
+        self._slices = 0
 
     def wait(self, loop: asyncio.AbstractEventLoop) -> None:
         """Postpone full collections, because long work is running."""
         self._asked = True
+        self._slices += 1
+        if self._slices % SLICES_PER_COLLECTION == 0:
+            gc.collect(1)
         if self._threshold is None:
             self._threshold = gc.get_threshold()
             gc.set_threshold(*self._threshold[:2], NEVER)
