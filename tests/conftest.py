@@ -16,8 +16,9 @@ from hypothesis import settings
 
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
 
-# No test is about speed (benches/ is), and machines are shared.
-settings.register_profile("shared", deadline=None)
+# No test is about speed (benches/ is), and machines are shared. Only runs with long seeds try new examples,
+# so that one commit always gets the same verdict from CI.
+settings.register_profile("shared", deadline=None, derandomize="RIVVEN_SIM_SEEDS" not in os.environ)
 settings.load_profile("shared")
 
 # The broker and the CLI read these; a developer's own values must not reach a test. Without bytecode every
