@@ -180,15 +180,20 @@ def test_members_of_groups_are_never_silent_for_long(key: ApiKey) -> None:
     assert again == 10_000, "the debt is not forgiven"
 
 
-async def test_busy_counts_work_and_not_waiting() -> None:
-    usage = Usage()
+async def test_busy_counts_work_and_not_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    usage, passed = Usage(), list[int]()
+    monkeypatch.setattr("rivven.api.throttling.time", SimpleNamespace(perf_counter=lambda: sum(passed)))
 
     async def work() -> str:
-        await asyncio.sleep(0.05)
+        passed.append(1)
+        asyncio.get_running_loop().call_soon(passed.append, 60)
+        await asyncio.sleep(0)
+        passed.append(2)
         return "done"
 
     assert await Timed(work(), usage) == "done"
-    assert 0 < usage.busy_s < 0.04
+    assert passed == [1, 60, 2]
+    assert usage.busy_s == 3
 
 
 async def test_errors_and_cancellation_pass_through_busy() -> None:

@@ -40,6 +40,7 @@ class TcpServer:
         self.port: int = self._socket.getsockname()[1]
         self.received = b""
         self.hang_up_after = 1 << 60
+        self.hung_up = threading.Event()
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 
@@ -57,6 +58,7 @@ class TcpServer:
                         self.received += data
                         if len(self.received) >= self.hang_up_after:
                             break
+                self.hung_up.set()
             except OSError:
                 continue
 
@@ -178,7 +180,7 @@ def test_a_server_that_hung_up_is_connected_again() -> None:
     made.open()
     sent = lines()
     made.write(sent[:1], False)
-    server.wait_for(1)
+    assert server.hung_up.wait(20)
     server.hang_up_after = 1 << 60
     threading.Event().wait(0.1)  # its goodbye is on the way
     made.write(sent[1:], False)

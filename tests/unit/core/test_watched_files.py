@@ -94,10 +94,10 @@ async def test_a_callback_that_fails_is_logged_and_the_next_change_is_seen(
 
     watcher = WatchedFiles("roles", lambda: [path], changed)
     watcher.mark()
-    for text in ("b", "c"):
+    for text in ("bb", "ccc"):  # Sizes differ, because times may not.
         path.write_text(text)
         assert await watcher.poll_once()
-    assert calls == ["b", "c"]
+    assert calls == ["bb", "ccc"]
     assert "roles changed" in caplog.text
 
 
@@ -106,15 +106,19 @@ async def test_a_file_that_is_being_written_counts_once_it_is_complete(tmp_path:
     path = tmp_path / "denied"
     path.write_text("one\n")
     seen: list[str] = []
-    watcher = WatchedFiles("test", lambda: [path], lambda: seen.append(path.read_text()))
+    stages: list[str] = []
+
+    def before_each_look() -> list[Path]:
+        if stages:
+            path.write_text(stages.pop(0))
+        return [path]
+
+    watcher = WatchedFiles("test", before_each_look, lambda: seen.append(path.read_text()))
     watcher.mark()
-    path.write_text("")
-    look = asyncio.create_task(watcher.poll_once())
-    for piece in ("one\n", "two\n"):
-        await asyncio.sleep(SETTLE_S / 5)
-        with path.open("a") as file:
-            file.write(piece)
-    await look
+    stages += ["", "one\n", "one\ntwo\n"]
+    began = time.monotonic()
+    await watcher.poll_once()
+    assert time.monotonic() - began > 2 * SETTLE_S, "the writer is given time between the looks"
     assert seen == ["one\ntwo\n"]
 
 
@@ -173,7 +177,7 @@ async def test_a_file_system_that_hangs_holds_up_nobody_else(
 
     monkeypatch.setattr(watched_files.os, "stat", hanging)
     monkeypatch.setattr(watched_files, "HANGS_S", 0.05)
-    path.write_text("b")
+    path.write_text("bb")
     began = time.monotonic()
     look = asyncio.create_task(watch.look())
     try:

@@ -130,7 +130,7 @@ async def test_an_answer_that_drips_is_cut_off(issuer: ScriptedIssuer) -> None:
     def drip(handler: BaseHTTPRequestHandler) -> bool:
         handler.send_response(200)
         handler.end_headers()
-        for _ in range(40):
+        for _ in range(200):
             handler.wfile.write(b" ")
             time.sleep(0.05)
         return True
@@ -138,7 +138,7 @@ async def test_an_answer_that_drips_is_cut_off(issuer: ScriptedIssuer) -> None:
     issuer.script = drip
     started = time.monotonic()
     assert "no complete answer within 0.5 s" in await failure(source(issuer, discovery=False), 0.5)
-    assert time.monotonic() - started < 1.5
+    assert time.monotonic() - started < 5, "the whole answer takes 10 s"
 
 
 async def test_a_certificate_of_another_authority(issuer: ScriptedIssuer, tmp_path: Path) -> None:

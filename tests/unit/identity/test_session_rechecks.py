@@ -15,6 +15,7 @@ from rivven.cluster.metadata.topics import TopicCreated
 from rivven.cluster.metadata.users import ScramDeleted
 from rivven.identity.session_rechecks import RECHECK_INTERVAL_S, SESSIONS_PER_TURN, SessionsFollowMetadata
 from rivven.protocol.scram import ScramMechanism
+from tests.unit.waiting import until
 
 DELETED = ScramDeleted("alice", ScramMechanism.SCRAM_SHA_256)
 
@@ -89,7 +90,7 @@ async def test_many_sessions_take_several_turns_and_none_is_left_out() -> None:
     assert world.asked == list(range(world.sessions))
     await asyncio.sleep(RECHECK_INTERVAL_S * 1.5)
     world.now += 1
-    await asyncio.sleep(RECHECK_INTERVAL_S * 1.5)
+    await until(lambda: len(world.asked) >= 2 * world.sessions)
     assert world.rechecks == 2
     assert len(world.asked) == 2 * world.sessions
 

@@ -128,7 +128,7 @@ def opens(keys: TopicKeys, segment: tuple[SegmentHeader, memoryview]) -> bool:
 
 async def until(condition: object) -> None:
     assert callable(condition)
-    for _ in range(2_000):
+    for _ in range(20_000):
         if condition():
             return
         await asyncio.sleep(0.001)

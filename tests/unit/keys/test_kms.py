@@ -271,7 +271,8 @@ def test_a_rotation_that_is_refused_leaves_no_key_behind(kms: ScriptedKms, provi
 
 @pytest.mark.parametrize("code", ["NotFoundException", "KMSInternalException"])
 def test_a_rotation_that_could_not_end_is_ended_by_the_next(kms: ScriptedKms, code: str) -> None:
-    provider = KmsProvider(config(kms.url, timeout_secs=0.5))
+    provider = KmsProvider(config(kms.url))
+    provider._settling._patience_s = 0.5  # A short `timeout_secs` would limit each request too.
     fault = kms.refuse("UpdateAlias", code)
     for _ in range(2):
         with pytest.raises(ProviderUnavailable, match="next rotation goes on with"):
@@ -313,7 +314,8 @@ def test_a_living_key_that_is_not_found_shortly_after_a_change_is_not_called_des
     kms: ScriptedKms,
 ) -> None:
     clock = HandClock()
-    provider = KmsProvider(config(kms.url, timeout_secs=0.2), clock)
+    provider = KmsProvider(config(kms.url), clock)
+    provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     old = provider.current_id("")
     provider.rotate("")
     kms.hidden.add(old)

@@ -324,7 +324,8 @@ def test_an_updated_server_opens_what_it_wrapped_without_the_context(
 
 
 def test_a_standby_that_is_behind_makes_no_second_version(server: TransitServer) -> None:
-    provider = VaultProvider(config(server.url, timeout_secs=0.3))
+    provider = VaultProvider(config(server.url))
+    provider._settling._patience_s = 0.3  # A short `timeout_secs` would limit each request too.
     before = server.keys["rivven"].described()
     server.fault("/rotate", 204)
     server.fault("/keys/rivven", 200, {"data": before})
@@ -341,7 +342,8 @@ def test_a_standby_that_is_behind_makes_no_second_version(server: TransitServer)
 def test_not_found_is_no_destruction_shortly_after_a_change(server: TransitServer) -> None:
     """A certificate says that a key is destroyed when its provider calls it gone."""
     clock = HandClock()
-    provider = VaultProvider(config(server.url, timeout_secs=0.2), clock=clock)
+    provider = VaultProvider(config(server.url), clock=clock)
+    provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     old = provider.current_id("")
     made = provider.rotate("")
     server.fault("/keys/rivven", 200, {"data": Key().described()})  # a standby without the new version

@@ -189,8 +189,10 @@ async def test_an_idle_worker_ends_and_the_next_job_starts_another() -> None:
 async def test_closing_waits_for_a_process_that_is_ending(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its pipes belong to the loop, which may be closed right after."""
     ended: list[int] = []
+    closing = asyncio.Event()
 
     async def late(process: asyncio.subprocess.Process) -> int:
+        await closing.wait()
         await asyncio.sleep(0.1)
         ended.append(await wait(process))
         return ended[-1]
@@ -204,6 +206,7 @@ async def test_closing_waits_for_a_process_that_is_ending(monkeypatch: pytest.Mo
             break
         await asyncio.sleep(0.001)
     assert not ended, "it is ending"
+    closing.set()
     await pool.close()
     assert set(ended) == {-signal.SIGKILL}
 

@@ -16,6 +16,7 @@ from rivven.server import connection
 from rivven.server.connection import State
 from rivven.server.transport import PlainTransport, TlsTransport, WouldBlock
 from tests.unit.server.world import Wired, metadata, produce
+from tests.unit.waiting import until
 
 MIB = 1 << 20
 
@@ -59,7 +60,8 @@ async def test_a_peer_that_does_not_read_is_not_read(wired: Wired) -> None:
 
     wired.metadata = large
     await wired.send(b"".join(metadata(number) for number in range(100)))
-    await asyncio.sleep(0.05)
+    await until(lambda: wired.connection._out_bytes > MIB)
+    await asyncio.sleep(0.03)  # More would be answered now.
     held = wired.connection._out_bytes
     assert MIB < held < MIB + 40_000
     assert await wired.answers(100) == list(range(100))
@@ -106,8 +108,7 @@ async def test_a_lost_connection_gives_everything_back(wired: Wired) -> None:
     await wired.send(whole[: 2 * MIB])
     assert wired.requests.used_bytes > 8 * MIB
     wired.peer.close()
-    await asyncio.sleep(0.01)
-    assert wired.is_closed
+    await until(lambda: wired.is_closed)
     assert wired.requests.used_bytes == 0
     wired.produced[0](m.ProduceResponse())  # the commit comes later and finds nobody
 
@@ -141,9 +142,7 @@ async def test_a_cancelled_request_gives_back_the_memory_of_its_answer(wired: Wi
     await wired.send(metadata(1))
     assert responses.used_bytes == 1000
     wired.peer.close()
-    await asyncio.sleep(0.01)
-    assert wired.is_closed
-    assert responses.used_bytes == 0
+    await until(lambda: wired.is_closed and responses.used_bytes == 0)
 
 
 async def test_memory_of_an_answer_is_held_until_it_has_left(wired: Wired) -> None:
@@ -169,8 +168,7 @@ async def test_an_answer_that_cannot_be_written_closes(wired: Wired) -> None:
 
     wired.metadata = wrong
     await wired.send(metadata(1))
-    await asyncio.sleep(0.01)
-    assert wired.is_closed
+    await until(lambda: wired.is_closed)
 
 
 async def test_an_unexpected_error_in_produce_closes(wired: Wired, caplog: pytest.LogCaptureFixture) -> None:

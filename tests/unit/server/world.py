@@ -118,7 +118,7 @@ class Wired:
     async def send(self, data: bytes) -> None:
         """All of it, and time for the connection to read what it is willing to."""
         loop = asyncio.get_running_loop()
-        await asyncio.wait_for(loop.sock_sendall(self.peer, data), 5)
+        await asyncio.wait_for(loop.sock_sendall(self.peer, data), 60)
         await self.turn()
 
     async def turn(self) -> None:

@@ -23,6 +23,8 @@ def hold_the_loop(seconds: float) -> None:
 async def test_a_stall_is_measured_and_its_cause_named() -> None:
     # On a machine that gives this thread less than half a core the cause would rightly be the machine.
     stalls = LoopStalls(Histogram(STALL_BUCKETS), cpu_clock=time.monotonic)
+    causes: dict[str, float] = {}  # A busy machine may add a longer stall of its own.
+    stalls.on_cause = causes.__setitem__
     stalls.start()
     try:
         await asyncio.sleep(0.03)
@@ -31,7 +33,7 @@ async def test_a_stall_is_measured_and_its_cause_named() -> None:
     finally:
         stalls.stop()
     assert stalls.longest > 0.1
-    assert stalls.cause == "hold_the_loop"
+    assert causes["hold_the_loop"] > 0.1
     assert sum(stalls.histogram.counts[-4:]) >= 1
     for thread in threading.enumerate():
         if thread.name == "loop-watch":
@@ -51,6 +53,8 @@ async def test_what_a_stalled_function_held_is_let_go() -> None:
         return weakref.ref(held)
 
     stalls = LoopStalls(Histogram(STALL_BUCKETS), cpu_clock=time.monotonic)
+    causes: dict[str, float] = {}  # A busy machine may add a longer stall of its own.
+    stalls.on_cause = causes.__setitem__
     stalls.start()
     try:
         await asyncio.sleep(0.03)
@@ -59,7 +63,7 @@ async def test_what_a_stalled_function_held_is_let_go() -> None:
         await asyncio.sleep(0.03)
     finally:
         stalls.stop()
-    assert stalls.cause == "hold_the_loop", "the control: it was looked at"
+    assert "hold_the_loop" in causes, "the control: it was looked at"
 
 
 async def test_a_stall_without_work_blames_no_function() -> None:

@@ -26,9 +26,10 @@ from tests.shipped.authority import DAY_S, Authority, Issued
 class Clock:
     def __init__(self) -> None:
         self.ahead_s = 0.0
+        self.stopped_at: float | None = None
 
     def now_ms(self) -> int:
-        return int((time.time() + self.ahead_s) * 1000)
+        return int(((self.stopped_at or time.time()) + self.ahead_s) * 1000)
 
     def monotonic(self) -> float:
         return time.monotonic()
@@ -217,12 +218,15 @@ async def test_ends_are_metrics_and_follow_what_is_in_force(world: World) -> Non
 
 
 async def test_a_list_that_runs_out_is_met_at_its_moment(world: World) -> None:
+    world.clock.stopped_at = time.time()  # The list must not run out before it is watched.
     (world.directory / "crl.pem").write_bytes(world.clients.crl(seconds=1.5))
     world.section("mtls")
     tasks, told = Tasks(), asyncio.Event()
     world.tls.trust_changed.append(lambda _why: told.set())
     world.tls.follow(tasks)
     try:
+        await asyncio.sleep(0)
+        world.clock.stopped_at = None
         await asyncio.wait_for(told.wait(), 10)
     finally:
         await tasks.cancel_all()

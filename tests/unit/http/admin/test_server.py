@@ -139,9 +139,9 @@ async def test_a_head_that_does_not_come(
 
 async def test_a_second_head_that_does_not_come(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     reader, writer = await served.connect()
-    monkeypatch.setattr(connection, "HEAD_SECONDS_MAX", 0.3)
     writer.write(HELLO)
     await reader.readuntil(b"BASIC")
+    monkeypatch.setattr(connection, "HEAD_SECONDS_MAX", 0.3)
     writer.write(b"GET /v1")
     assert not await ends(reader)
     writer.close()
@@ -235,11 +235,17 @@ async def test_every_connection_is_given_back(pki: Pki) -> None:
 
 
 async def test_the_end_does_not_wait_for_anybody(pki: Pki) -> None:
-    async with serving(ROWS, pki) as served:
+    begun = asyncio.Event()
+
+    async def begin(call: AdminRequest) -> Raw:
+        begun.set()
+        return await slow(call)
+
+    async with serving([replace(ROWS[1], handler=begin)], pki) as served:
         idle, busy, mute = [await served.connect() for _ in range(3)]
         busy[1].write(HELLO.replace(b"/me", b"/slow"))
         mute[1].write(b"GET /v1")
-        await asyncio.sleep(0.05)
+        await asyncio.wait_for(begun.wait(), 20)
         await asyncio.wait_for(served.server.stop(), 5)
         for reader, writer in (idle, busy, mute):
             last = await ends(reader)
