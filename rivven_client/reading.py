@@ -103,7 +103,6 @@ class Reading:
         from confluent_kafka import Message
 
         self._value_of: Callable[[Message], Any] = Message.value  # With `map`, no Python runs for a record.
-        self._error_of = Message.error
         self._settings = _settings(group, options, self._by_itself)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
@@ -197,9 +196,8 @@ class Reading:
             found = self._called(partial(self._consumed, wait_s))
         finally:
             self._before_fetch = None
-        self._batch = found
-        if list(map(self._error_of, found)).count(None) < len(found):
-            self._batch = [message for message in found if message.error() is None]
+        self._batch = [message for message in found if message.error() is None]
+        if len(self._batch) < len(found):
             self._note_errors(found)
         if self._sought:
             for place in _first_of(self._batch):
