@@ -133,7 +133,6 @@ class Replicas:
         """Create, grow, reconfigure and delete these topics, by default all, as the image has them."""
         topics = image.topics_by_id
         ids = list(self._unchecked.union(topic_ids) if topic_ids is not None else {**self._names, **topics})
-        self._unchecked = set()
         await self._prepare(
             [
                 topic
@@ -152,6 +151,8 @@ class Replicas:
                     except RivvenError as error:
                         self._unchecked.add(topic_id)
                         _log.error("cannot host topic %s: %s", topic.name, error)
+                        continue
+                self._unchecked.discard(topic_id)
 
     def _up_to_date(self, topic: TopicView) -> bool:
         known = self._topics.get(topic.name)
