@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,15 @@ from tests.conformance.web import web_of
 from tests.conformance.wire import Refused
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account, Connection
-from tests.shipped.trail import Event, assert_chained, events, log_of, rivven_audit, wait_for
+from tests.shipped.trail import (
+    WAIT_SECONDS_MAX,
+    Event,
+    assert_chained,
+    events,
+    log_of,
+    rivven_audit,
+    wait_for,
+)
 
 SETTINGS = {"connection.failed.authentication.delay.ms": 1}
 EXTRA = {"admin": {"bind": "127.0.0.1:0"}}
@@ -125,7 +134,7 @@ def test_a_granted_use_is_recorded_first_and_then_counted(
     with Client(plain.as_user(user)) as client:
         for _ in range(20):
             client.produced(topic, PAYLOAD)
-    (first,) = wait_for(
+    first, *counts = wait_for(
         broker,
         lambda e: (
             e["resource"] == f"topic:{topic}"
@@ -135,6 +144,7 @@ def test_a_granted_use_is_recorded_first_and_then_counted(
         ),
     )
     assert first["details"]["first_use"] is True
+    assert [count["details"]["first_use"] for count in counts] in ([], [False]), "a minute may have ended"
 
 
 def test_changes_over_http_are_recorded_as_well(
@@ -157,7 +167,11 @@ def test_the_admin_api_shows_the_head_and_the_newest_events(
     broker: ShippedBroker, plain: Connection, user: Account
 ) -> None:
     web = web_of(broker)
-    head = web.get("/v1/audit/head").json
+    web.get("/v1/whoami")  # The first request loads the Admin API.
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while (head := web.get("/v1/audit/head").json)["outputs"][0]["waiting"]:
+        assert time.monotonic() < deadline, head
+        time.sleep(0.02)
     assert head["next_sequence"] > 0 and len(head["hash"]) == 64
     assert head["outputs"] == [{"name": "file", "required": True, "healthy": True, "waiting": 0, "missed": 0}]
     found = web.get("/v1/audit/events?type=lifecycle").json["items"]

@@ -18,11 +18,11 @@ from rivven.testing.canary import leaks
 from rivven.types import Operation, ResourceType
 from tests.conformance.answers import error_codes
 from tests.conformance.client import Client, now_ms
+from tests.conformance.live import PROMISED_S
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
-from tests.shipped.running_time import running_time
 
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 HOUR = 3_600_000
@@ -161,13 +161,11 @@ def test_what_is_taken_away_closes_live_connections(
     token = made(alice)
     with logged_in(plain, token) as client:
         assert client.metadata().brokers
-        started = running_time()
         if way == "expired":
             assert expire(alice, token.hmac).error_code == 0
         else:
             delete_user(admin, name_of(alice))
-        assert client.is_closed(2)
-        assert running_time() - started < 1
+        assert client.is_closed(PROMISED_S)
     with pytest.raises(Refused), logged_in(plain, token):
         pass
 
@@ -288,8 +286,9 @@ def test_tokens_survive_kill_9_and_no_file_or_log_holds_the_secret(own_directory
         connection = broker.connection("sasl_plaintext")
         with logged_in(connection, token) as client:
             assert client.metadata().brokers
+        almost = base64.b64encode(bytes([*token.hmac[:-1], token.hmac[-1] ^ 1])).decode()
         with Client(connection, login=False) as client, pytest.raises(Refused):
-            client.login(Account(token.token_id, account_of(token).password[:-4] + "AAA="), token_auth=True)
+            client.login(Account(token.token_id, almost), token_auth=True)
         assert broker.stop() == 0
     files = {str(path): path.read_bytes() for path in broker.data.rglob("*") if path.is_file()}
     files["log"] = broker.log.read_bytes()

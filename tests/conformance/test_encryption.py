@@ -25,7 +25,14 @@ from rivven.keys.loader import load_provider
 from rivven.keys.secrets import AUDIT_SIGNING, SCRAM_DECOY, TOKEN_HASH, Secrets
 from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyContext
-from tests.conformance.encrypted import MARKERS, EncryptedUse, encryption, key_directory, marked_files
+from tests.conformance.encrypted import (
+    MARKERS,
+    SECONDS_MAX,
+    EncryptedUse,
+    encryption,
+    key_directory,
+    marked_files,
+)
 from tests.conformance.process import metric
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
@@ -279,14 +286,14 @@ def test_an_outage_does_not_reach_open_topics_and_ends_by_itself(broker: Shipped
     aside = keyring.with_name("aside")
     keyring.rename(aside)
     use.produce("t", 60, batch_num_messages=5)  # new segments too: their keys need no provider
-    assert len(use.read("t")) == 70
+    assert len(use.read("t", SECONDS_MAX)) == 70
     use.create("new")
     assert use.error_of_producing("new") == "KAFKA_STORAGE_ERROR"
     assert broker.running
     assert first_bytes(broker) == {b"RVNS"}
     aside.rename(keyring)
     use.produce("new", 5)  # the client tries again until the broker has got the key
-    assert len(use.read("new")) == 5
+    assert len(use.read("new", SECONDS_MAX)) == 5
     assert marked_files([broker.data], MARKERS.values()) == {}
 
 

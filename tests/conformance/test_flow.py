@@ -20,6 +20,7 @@ from tests.conformance.process import resident_bytes
 from tests.conformance.wire import Closed, frame
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.running_time import running_time
 
 MIB = 1 << 20
 RESPONSE_MEMORY = 64 * MIB
@@ -47,10 +48,10 @@ def slowest(client: Client, topic: str, count: int = 20) -> float:
     """The longest of some produce and fetch pairs, in seconds."""
     worst = 0.0
     for index in range(count):
-        started = time.monotonic()
+        started = running_time()
         offset = client.produced(topic, b"%d" % index)
         assert read_all(client.fetch(topic, offset).records)
-        worst = max(worst, time.monotonic() - started)
+        worst = max(worst, running_time() - started)
     return worst
 
 

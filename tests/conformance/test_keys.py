@@ -246,10 +246,9 @@ class TestShredding:
         waiting = threading.Thread(target=wait)
         waiting.start()
         time.sleep(0.3)  # parked: nothing tells from outside
-        started = time.monotonic()
         keys("shred", "--topic", topic, "--yes")
         waiting.join(10)
-        assert time.monotonic() - started < 10
+        assert not waiting.is_alive()
         assert answers[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def test_a_topic_of_the_same_name_has_other_keys(self, admin: Client, keys: KeysCommand) -> None:

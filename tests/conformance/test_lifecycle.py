@@ -22,6 +22,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, batch, fetch_request, fresh, produce_request
+from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Account, Connection
@@ -141,7 +142,7 @@ def test_sigterm_finishes_what_is_in_flight_and_exits_0(own: ShippedBroker) -> N
     with connect(own) as client:
         topic = client.create_topic()
     acknowledged: list[int] = []
-    ready = threading.Event()
+    ready, asked = threading.Event(), threading.Event()
 
     def produce() -> None:
         with connect(own) as client:
@@ -159,12 +160,13 @@ def test_sigterm_finishes_what_is_in_flight_and_exits_0(own: ShippedBroker) -> N
             client.call(ApiKey.FETCH, 12, fetch_request(topic, 1 << 40, max_wait_ms=0))
             client.call(ApiKey.FETCH, 12, fetch_request("nothing", 0, max_wait_ms=0))
             client.send(ApiKey.FETCH, 12, fetch_request(topic, 0, max_wait_ms=60_000, min_bytes=1 << 30))
+            asked.set()
             client.receive_frame(30)
 
     threads = [threading.Thread(target=produce), threading.Thread(target=wait_for_records)]
     for thread in threads:
         thread.start()
-    assert ready.wait(20)
+    assert ready.wait(20) and asked.wait(20)
     started = time.monotonic()
     assert own.stop() == 0
     assert time.monotonic() - started < 10
@@ -205,7 +207,7 @@ class stalled:
                 client.produced(topic, b"v" * 1_000_000)
         self._client = Client(broker.connection(PLAIN), receive_buffer=4096)
         self._client.send(ApiKey.FETCH, 12, fetch_request(topic, 0))
-        time.sleep(0.2)
+        assert self._client.sock.recv(1, socket.MSG_PEEK), "a stop drops a fetch whose answer has not begun"
 
     def __enter__(self) -> Client:
         return self._client
@@ -225,8 +227,9 @@ def test_the_deadline_ends_what_a_stalled_client_holds_up(own_directory: Path) -
 
 def test_a_second_interrupt_stops_at_once(own: ShippedBroker) -> None:
     with stalled(own):
+        log = LogTail(own)
         own.signal(signal.SIGINT)
-        time.sleep(0.3)
+        log.wait_for("stopping: finishing what is in flight")
         assert own.running
         started = running_time()
         own.signal(signal.SIGINT)

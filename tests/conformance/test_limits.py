@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import time
-from pathlib import Path
+import urllib.request
+from collections.abc import Iterator
 
 import pytest
 
@@ -17,7 +19,9 @@ from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
+from tests.shipped.running_time import running_time
 
+PLAIN = "sasl_plaintext"
 DEADLINE_S = 0.6
 PER_ADDRESS, TOTAL = 8, 20
 SLACK_S = 2.0
@@ -29,10 +33,19 @@ EXTRA = {
         "connection_timeout_secs": DEADLINE_S,
         "handshake_timeout_secs": DEADLINE_S,
         "idle_timeout_secs": 1.0,
-        "max_connections_per_ip": PER_ADDRESS,
-        "max_connections": TOTAL,
     }
 }
+
+
+@pytest.fixture(scope="module")
+def patient(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
+    """A broker with few places and the default deadlines, which close nothing during a test."""
+    places = {"limits": {"max_connections_per_ip": PER_ADDRESS, "max_connections": TOTAL}}
+    directory = tmp_path_factory.mktemp("patient")
+    with ShippedBroker(directory, settings=SETTINGS, protocols=("sasl_ssl", PLAIN), extra=places) as made:
+        yield made
+        assert made.stop() == 0, made.tail()
+    assert "Traceback" not in made.logged(), made.tail()
 
 
 def connect(connection: Connection, source: str = "127.0.0.1") -> socket.socket:
@@ -52,9 +65,17 @@ def is_open(sock: socket.socket, seconds: float = 0.1) -> bool:
         return False
 
 
-def closed_after(sock: socket.socket, drip: bytes = b"") -> float:
-    """Seconds until the broker closes, while one byte of `drip` is sent every 50 ms."""
-    started = time.monotonic()
+@contextlib.contextmanager
+def ends_at_the_deadline() -> Iterator[None]:
+    """Enter this before connecting, because the broker counts from its accept."""
+    started, ran = time.monotonic(), running_time()
+    yield
+    assert time.monotonic() - started > DEADLINE_S * 0.9
+    assert running_time() - ran < DEADLINE_S + SLACK_S
+
+
+def drip_until_closed(sock: socket.socket, drip: bytes) -> None:
+    """Send one byte of `drip` every 50 ms until the broker closes."""
     sock.settimeout(0.05)
     for index in range(200):
         try:
@@ -67,30 +88,24 @@ def closed_after(sock: socket.socket, drip: bytes = b"") -> float:
             break
     else:
         pytest.fail("still open")
-    return time.monotonic() - started
 
 
 def test_a_slow_loris_is_closed_by_the_deadline_however_busy_it_seems(
     broker: ShippedBroker, plain: Connection
 ) -> None:
     log = LogTail(broker)
-    with connect(plain) as sock:
-        assert (
-            DEADLINE_S * 0.9
-            < closed_after(sock, bytes.fromhex("00000100") + bytes(100))
-            < DEADLINE_S + SLACK_S
-        )
+    with ends_at_the_deadline(), connect(plain) as sock:
+        drip_until_closed(sock, bytes.fromhex("00000100") + bytes(100))
     log.wait_for("not authenticated in time")
     assert len(log.lines("rivven.server")) == 1
 
 
 def test_answered_requests_do_not_extend_the_deadline(plain: Connection) -> None:
     started = time.monotonic()
-    with Client(plain, login=False) as client, pytest.raises(Closed):
+    with ends_at_the_deadline(), Client(plain, login=False) as client, pytest.raises(Closed):
         while time.monotonic() - started < 10:
             client.call(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest())
             time.sleep(0.05)
-    assert DEADLINE_S * 0.9 < time.monotonic() - started < DEADLINE_S + SLACK_S
 
 
 @pytest.mark.parametrize(
@@ -98,8 +113,8 @@ def test_answered_requests_do_not_extend_the_deadline(plain: Connection) -> None
 )
 def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBroker, hello: bytes) -> None:
     log = LogTail(broker)
-    with connect(broker.connection("sasl_ssl")) as sock:
-        assert DEADLINE_S * 0.9 < closed_after(sock, hello) < DEADLINE_S + SLACK_S
+    with ends_at_the_deadline(), connect(broker.connection("sasl_ssl")) as sock:
+        drip_until_closed(sock, hello)
     log.wait_for("TLS handshake took too long")
 
 
@@ -111,60 +126,58 @@ def test_a_finished_handshake_without_a_login_is_closed_too(broker: ShippedBroke
 def test_a_silent_connection_is_closed_as_idle_but_not_while_it_waits(
     broker: ShippedBroker, plain: Connection
 ) -> None:
+    log = LogTail(broker)
     with Client(plain) as idle, Client(plain) as waiting:
         topic = waiting.create_topic()
-        log = LogTail(broker)
         entry = waiting.fetch(topic, 0, max_wait_ms=2000)
         assert (entry.error_code, bytes(entry.records)) == (0, b"")
         assert idle.is_closed(2)
         log.wait_for("idle")
 
 
-def test_more_connections_than_one_address_may_hold_are_refused(
-    broker: ShippedBroker, plain: Connection
-) -> None:
-    settle(plain)
-    log = LogTail(broker)
+def test_more_connections_than_one_address_may_hold_are_refused(patient: ShippedBroker) -> None:
+    plain = patient.connection(PLAIN)
+    wait_for_connections(patient, 0)
+    log = LogTail(patient)
     with contextlib.ExitStack() as stack:
         held = [stack.enter_context(connect(plain)) for _ in range(PER_ADDRESS)]
-        assert all(is_open(sock, 0.02) for sock in held)
         with connect(plain) as one_more:
             assert not is_open(one_more, 5)
+        assert all(is_open(sock, 0.01) for sock in held)
         line = log.wait_for("refused 127.0.0.1")
         assert "limits.max_connections_per_ip" in line
         with connect(plain, "127.0.0.2") as elsewhere:
+            wait_for_connections(patient, PER_ADDRESS + 1)
             assert is_open(elsewhere, 0.05)
         held[0].close()
-        deadline = time.monotonic() + 5
-        while time.monotonic() < deadline:
-            with connect(plain) as again:
-                if is_open(again, 0.05):
-                    return
-        pytest.fail("a place that became free was not given away")
+        wait_for_connections(patient, PER_ADDRESS - 1)
+        with Client(plain) as again:
+            assert again.metadata().brokers
+        assert all(is_open(sock, 0.01) for sock in held[1:]), "it got the place that became free"
 
 
-def test_more_connections_than_the_broker_may_hold_are_refused(
-    broker: ShippedBroker, plain: Connection
-) -> None:
-    settle(plain)
-    log = LogTail(broker)
+def test_more_connections_than_the_broker_may_hold_are_refused(patient: ShippedBroker) -> None:
+    plain = patient.connection(PLAIN)
+    wait_for_connections(patient, 0)
+    log = LogTail(patient)
     with contextlib.ExitStack() as stack:
         held = [stack.enter_context(connect(plain, f"127.0.1.{index % 4 + 1}")) for index in range(TOTAL)]
-        assert all(is_open(sock, 0.01) for sock in held)
         with connect(plain, "127.0.2.1") as one_more:
             assert not is_open(one_more, 5)
+        assert all(is_open(sock, 0.01) for sock in held)
         assert "limits.max_connections" in log.wait_for("refused 127.0.2.1")
-    settle(plain)
+    wait_for_connections(patient, 0)
     with Client(plain) as client:
         assert client.metadata().brokers
 
 
-def test_connections_that_never_log_in_keep_nobody_out(own_directory: Path) -> None:
+def test_connections_that_never_log_in_keep_nobody_out(patient: ShippedBroker) -> None:
     """Where they may stay for half a minute, as they may by default."""
-    places = {"limits": {"max_connections_per_ip": PER_ADDRESS, "max_connections": TOTAL}}
-    with ShippedBroker(own_directory, extra=places) as broker, contextlib.ExitStack() as stack:
-        way_in = broker.connection()
+    wait_for_connections(patient, 0)
+    with contextlib.ExitStack() as stack:
+        way_in = patient.connection()
         same = [stack.enter_context(connect(way_in)) for _ in range(PER_ADDRESS)]
+        wait_for_connections(patient, PER_ADDRESS)
         time.sleep(STRANGER_SECONDS + 0.1)
         with Client(way_in) as client:
             assert client.metadata().brokers
@@ -177,21 +190,23 @@ def test_connections_that_never_log_in_keep_nobody_out(own_directory: Path) -> N
             assert all(is_open(sock, 0.01) for sock in held), "the oldest went first"
 
 
-def settle(plain: Connection) -> None:
-    """Wait until the connections of the test before are counted out."""
-    deadline = time.monotonic() + 10
-    while time.monotonic() < deadline:
-        with contextlib.ExitStack() as stack:
-            found = [stack.enter_context(connect(plain)) for _ in range(PER_ADDRESS)]
-            if all(is_open(sock, 0.02) for sock in found):
-                break
-    else:
-        pytest.fail("old connections still count")
-    time.sleep(0.05)
+def wait_for_connections(broker: ShippedBroker, count: int) -> None:
+    """Wait until the broker counts exactly so many open connections."""
+    host, port = broker.metrics_address()
+    deadline = time.monotonic() + 20
+    while True:
+        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=20) as answer:
+            found = re.findall(r"^rivven_connections\{.*\} (\S+)$", answer.read().decode(), re.MULTILINE)
+        if sum(map(float, found)) == count:
+            return
+        assert time.monotonic() < deadline, found
+        time.sleep(0.02)
 
 
-def test_guessing_gets_slower(broker: ShippedBroker, plain: Connection) -> None:
+def test_guessing_gets_slower(patient: ShippedBroker) -> None:
     """The refusal is held back, longer after each failure of the same address; nobody else waits."""
+    plain = patient.connection(PLAIN)
+    wait_for_connections(patient, 0)
     times = []
     for _ in range(4):
         with Client(plain, login=False) as client:
