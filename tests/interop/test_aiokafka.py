@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -20,6 +19,7 @@ from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.running_time import running_time
 
 PARTITIONS = 6
 
@@ -192,8 +192,8 @@ async def test_denied_topic(user: Connection, secret_topic: str) -> None:
 
 async def test_transactions_are_refused_quickly(broker: ShippedBroker) -> None:
     producer = AIOKafkaProducer(**broker.connection().aiokafka(), transactional_id="open-transaction")
-    started = time.monotonic()
+    started = running_time()
     with pytest.raises(KafkaError):
         await producer.start()
-    assert time.monotonic() - started < 5
+    assert running_time() - started < 5
     await producer.stop()

@@ -21,8 +21,10 @@ from confluent_kafka.admin import (
 )
 
 from rivven.audit.events import timestamp
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.running_time import running_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
@@ -111,11 +113,11 @@ class World:
 
     def until(self, metric: str, value: float) -> float:
         """Wait for a metric to reach a value; how long it took in seconds."""
-        start = time.monotonic()
+        start = running_time()
         while self.metric(metric) < value:
-            assert time.monotonic() < start + WAIT, self.broker.tail()
+            assert running_time() < start + WAIT, self.broker.tail()
             time.sleep(0.02)
-        return time.monotonic() - start
+        return running_time() - start
 
     def begin_again(self) -> None:
         """With the one permit in force, whatever the test before has left."""
@@ -172,13 +174,13 @@ def test_a_forbid_is_live_within_a_second_and_so_is_its_end(world: World) -> Non
     reports: list[tuple[float, KafkaError | None]] = []
 
     def delivered(error: KafkaError | None, _message: object) -> None:
-        reports.append((time.monotonic(), error))
+        reports.append((running_time(), error))
 
     def denied_at() -> float:
         """Produce without pause; when the first refusal came."""
-        start = time.monotonic()
+        start = running_time()
         while not reports or reports[-1][1] is None:
-            assert time.monotonic() < start + WAIT, world.broker.tail()
+            assert running_time() < start + WAIT, world.broker.tail()
             producer.produce("mine", b"value", on_delivery=delivered)
             producer.flush(WAIT)
         return reports[-1][0]
@@ -188,7 +190,7 @@ def test_a_forbid_is_live_within_a_second_and_so_is_its_end(world: World) -> Non
     assert [error for _at, error in reports] == [None]
     frozen = '@id("frozen") forbid(principal, action == Action::"Write", resource == Topic::"mine");'
     world.write(ONE_PERMIT + frozen)
-    changed = time.monotonic()
+    changed = running_time()
     assert denied_at() - changed <= LIVE_SECONDS_MAX
     assert denied(reports[-1][1])
     world.write(
@@ -223,7 +225,7 @@ def test_broken_policies_leave_those_from_before_and_show_it(world: World, broke
     assert world.until("rivven_policy_reload_failures_total", failures + 1) <= LIVE_SECONDS_MAX
     assert world.produce("mine") is None
     assert world.metric("rivven_policy_last_success_timestamp_seconds") == since
-    assert "those from before stay in force" in world.broker.log.read_text(errors="replace")[said:]
+    assert_logs(world.broker, "those from before stay in force", after=said)
     world.write(ONE_PERMIT.replace("mine", "theirs"))
     assert world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001) <= LIVE_SECONDS_MAX
     assert world.produce("theirs") is None

@@ -25,6 +25,7 @@ from confluent_kafka.admin import (
 from rivven.types import Operation
 from rivven.types import ResourceType as ResourceKind
 from tests.conformance.client import Client
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
 
@@ -293,7 +294,7 @@ def test_a_rule_that_never_matches_is_stored_with_a_warning(cli: Cli, broker: Sh
     done = cli("acl", "add", *who, *rule)
     assert done.returncode == 0
     assert "warning: no topic can be called 'orders-*'" in done.stderr
-    assert "a rule for User:cli-nobody will never match" in broker.logged()
+    assert_logs(broker, "a rule for User:cli-nobody will never match")
     assert cli.json("acl", "remove", *who, "--yes"), "it was stored"
 
 
@@ -313,7 +314,7 @@ def test_a_prefix_that_is_a_star_is_stored_with_a_warning_as_kafka_stores_it(
     admin = AdminClient(broker.connection().librdkafka())
     [stored] = admin.create_acls([binding]).values()
     stored.result(10)
-    assert "a rule for User:cli-star will never match: prefixed '*'" in broker.logged()
+    assert_logs(broker, "a rule for User:cli-star will never match: prefixed '*'")
     who = ["--principal", "user:cli-star"]
     assert [item["pattern"] for item in cli.json("acl", "list", *who)] == ["prefixed"]
     assert "matches nothing" in cli.refused(

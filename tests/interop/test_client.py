@@ -293,7 +293,7 @@ async def test_a_new_certificate_is_taken_up(tmp_path):
             await producer.send("t", "0")
             ends, sent, read = time.monotonic() + 9, 1, 0
             while time.monotonic() < ends:
-                if sent == 101:
+                if sent == 21:  # early, for a busy machine to get here while the first one holds
                     certify(3600)
                 await asyncio.gather(*(producer.send("t", str(sent + more)) for more in range(10)))
                 sent += 10

@@ -121,6 +121,8 @@ def test_librdkafka_works_under_sasl_until_its_certificate_ends(
         producer.poll(0.02)
         if time.time() < end - 0.05:
             assert errors == []
+    while not errors and time.time() < end + 5:
+        producer.poll(0.02)
     assert answers.count(None) > 50
     assert {error.code() for error in errors} <= {KafkaError._TRANSPORT, KafkaError._ALL_BROKERS_DOWN}
     assert errors, "nobody gets in with a certificate that has ended"

@@ -18,6 +18,7 @@ from tests.interop.reference import Reference, as_sample
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.running_time import running_time
 
 DELIVERY_MS = 30_000
 PARTITIONS = 6
@@ -232,10 +233,10 @@ def test_denied_group(user: Connection, topic: str) -> None:
 
 def test_transactions_are_refused_quickly(broker: ShippedBroker) -> None:
     producer = Producer(broker.connection().librdkafka(transactional_id="open-transaction"))
-    started = time.monotonic()
+    started = running_time()
     with pytest.raises(KafkaException) as caught:
         producer.init_transactions(20)
-    assert time.monotonic() - started < 5
+    assert running_time() - started < 5
     assert not caught.value.args[0].retriable()
 
 

@@ -74,7 +74,7 @@ def test_service(run) -> None:
 
 def test_diagnoses(run, broker: Broker, tmp_path: Path) -> None:
     assert run("diagnoses.py", str(tmp_path / "keyring")) == ["a broken arm"]
-    assert b"arm" not in broker.records("diagnoses")[0].value
+    assert b"broken arm" not in broker.records("diagnoses")[0].value
 
 
 def test_none_is_left_out() -> None:

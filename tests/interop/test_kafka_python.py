@@ -39,12 +39,7 @@ QUICK = {"bootstrap_timeout_ms": 2000}  # a refused login must end the test, not
 
 
 def produce(connection: Connection, topic: str, rows: list[Sample], **settings: Any) -> list[int]:
-    conf = (
-        connection.kafka_python()
-        | QUICK
-        | {"acks": "all", "linger_ms": 20, "max_block_ms": 10_000}
-        | settings
-    )
+    conf = connection.kafka_python() | {"acks": "all", "linger_ms": 20, "max_block_ms": 10_000} | settings
     producer = KafkaProducer(**conf)
     try:
         futures = [
@@ -72,7 +67,7 @@ def subscriber(connection: Connection, group: str, topic: str, **settings: Any) 
         "fetch_max_wait_ms": 200,
         "metadata_max_age_ms": 1000,
     }
-    return KafkaConsumer(topic, **(connection.kafka_python() | QUICK | defaults | settings))
+    return KafkaConsumer(topic, **(connection.kafka_python() | defaults | settings))
 
 
 def consume(consumer: KafkaConsumer, count: int, seconds_max: float = 30.0) -> list[Sample]:

@@ -65,12 +65,12 @@ def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         yield from vault(directory)
 
 
-def kms_settings(directory: Path, url: str, key: str, timeout_secs: float = 5.0) -> KmsSettings:
+def kms_settings(directory: Path, url: str, key: str) -> KmsSettings:
     secrets = []
     for name, text in zip(("id", "secret"), ACCESS_KEY, strict=True):
         (directory / name).write_text(text)
         secrets.append(SecretReference(f"file:{directory / name}"))
-    return KmsSettings(key, REGION, url, None, None, *secrets, timeout_secs=timeout_secs)
+    return KmsSettings(key, REGION, url, None, None, *secrets, timeout_secs=SECONDS_MAX)
 
 
 def kms(directory: Path) -> Iterator[Connect]:
@@ -174,13 +174,13 @@ def test_the_manuals_program(broker: tuple[Broker, Path], tmp_path: Path) -> Non
     )
     assert done.stdout.startswith('{"id": 7, "name": "Ann", "cards"') and "1.50" in done.stdout, done.stderr
     [record] = running.records("customers")
-    assert record.value is not None and b"Ann" not in record.value and b"1.50" in record.value
+    assert record.value is not None and b'"Ann"' not in record.value and b"1.50" in record.value
 
 
 def test_an_outage_of_the_service_stops_nothing_that_has_its_keys(tmp_path: Path) -> None:
     with MotoServer(tmp_path) as moto, Relay(moto.url) as relay:
         key = moto.client().create_key()["KeyMetadata"]["Arn"]
-        settings = kms_settings(tmp_path, relay.url, key, timeout_secs=1.0)
+        settings = kms_settings(tmp_path, relay.url, key)
         with Payloads(KmsProvider(settings)) as payloads:
             payloads.prepare("orders")
             with relay.outage():

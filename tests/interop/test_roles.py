@@ -24,8 +24,10 @@ from confluent_kafka.admin import (
 )
 
 from tests.conformance.web import web_of
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account, Connection
+from tests.shipped.running_time import running_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
 
@@ -155,11 +157,11 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 def within(seconds: float, holds: Callable[[], bool]) -> float:
     """How long it took until `holds`; fails after ten times `seconds`."""
-    began = time.monotonic()
+    began = running_time()
     while not holds():
-        assert time.monotonic() - began < 10 * seconds
+        assert running_time() - began < 10 * seconds
         time.sleep(0.02)
-    return time.monotonic() - began
+    return running_time() - began
 
 
 def test_an_idempotent_producer_needs_the_role_producer_only(world: World) -> None:
@@ -218,9 +220,8 @@ def test_a_changed_roles_file_is_live_within_a_second(world: World) -> None:
     assert within(LIVE_SECONDS_MAX, may) < LIVE_SECONDS_MAX + 0.7  # each question makes a TLS connection
     assert world.produce(account, "orders-1") is None
     world.write(text.replace("produce", "prdouce"))
-    time.sleep(LIVE_SECONDS_MAX)
+    assert_logs(world.broker, "rbac.yaml:4: No such action 'prdouce'")
     assert may(), "a file that cannot be used leaves the roles from before"
-    assert "rbac.yaml:4: No such action 'prdouce'" in world.broker.log.read_text()
     world.write("roles: {}\n")
     within(LIVE_SECONDS_MAX, lambda: not may())
     assert world.produce(account, "orders-1") is not None

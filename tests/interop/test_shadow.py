@@ -25,6 +25,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 
@@ -115,8 +116,8 @@ def test_answers_stay_and_differences_are_counted_logged_and_audited(broker: Shi
     while not {"same", "would_deny", "would_allow"} <= set(compared(broker)):
         assert time.monotonic() < deadline, (compared(broker), broker.tail())
         time.sleep(0.05)
-    assert "the candidate would deny" in broker.logged()
-    assert "policy new" in broker.logged()
+    assert_logs(broker, "the candidate would deny")
+    assert_logs(broker, "policy new")
     events: list[dict[str, Any]] = []
     while not {"would_deny", "would_allow"} <= {event["result"] for event in events}:
         assert time.monotonic() < deadline
@@ -187,7 +188,7 @@ def test_roles_and_super_users_of_the_candidate_are_its_own(tmp_path: Path) -> N
         while "would_deny" not in compared(broker):
             assert time.monotonic() < deadline, broker.tail()
             time.sleep(0.05)
-        assert "no rbac rule allows it" in broker.logged()
+        assert_logs(broker, "no rbac rule allows it")
 
 
 def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> None:
@@ -216,24 +217,18 @@ def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> Non
             if rule["principal"] == "User:writer":
                 rule.update(resource="orders-1", pattern="literal")
         rules.write_text(json.dumps(listed))
-        deadline = time.monotonic() + WAIT
-        while "access rules of the candidate loaded" not in broker.tail():
-            assert time.monotonic() < deadline, broker.tail()
-            time.sleep(0.05)
+        assert_logs(broker, "access rules of the candidate loaded")
         assert produce(broker, "orders-1") is None
         assert produce(broker, "orders-2") is None, "the candidate has no say"
-        while "would deny write on topic 'orders-2'" not in broker.tail():
-            assert time.monotonic() < deadline, broker.tail()
-            time.sleep(0.05)
+        assert_logs(broker, "would deny write on topic 'orders-2'")
         assert "on topic 'orders-1'" not in broker.logged()
         rules.write_text(json.dumps([{**listed[0], "host": "nowhere"}]))
-        while "the candidate's access rules are not used" not in broker.tail():
-            assert time.monotonic() < deadline, broker.tail()
-            time.sleep(0.05)
-        assert "rule 1: the host of a rule is" in broker.logged()
+        assert_logs(broker, "the candidate's access rules are not used")
+        assert_logs(broker, "rule 1: the host of a rule is")
         before = compared(broker)
         assert produce(broker, "orders-1") is None
         assert produce(broker, "orders-2") is None
+        deadline = time.monotonic() + WAIT
         while compared(broker)["would_deny"] == before["would_deny"]:
             assert time.monotonic() < deadline, "the candidate's last good rules deny orders-2"
             time.sleep(0.05)

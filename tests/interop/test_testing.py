@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import venv
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -219,9 +220,13 @@ def test_an_interrupted_test_still_has_its_broker() -> None:
 
 
 def test_nothing_is_left_in_this_process() -> None:
-    def have() -> tuple[int, int]:
-        native = Path("/proc/self/task")  # where a client's threads are seen
-        return len(os.listdir("/dev/fd")), len(list(native.iterdir())) if native.exists() else 0
+    def have() -> set[object]:
+        """Threads and open files by identity: those that other tests left may go at any time."""
+        found: set[object] = set(Path("/proc/self/task").glob("*"))  # where a client's threads are seen
+        for descriptor in map(int, os.listdir("/dev/fd")):
+            with suppress(OSError):  # closed since, as that of the listing is
+                found.add((descriptor, os.fstat(descriptor).st_ino))
+        return found
 
     with Broker(topics=["t"], tls=True, users={"ann": "pw"}) as broker:  # what is imported may open something
         broker.reset()
@@ -231,7 +236,10 @@ def test_nothing_is_left_in_this_process() -> None:
             broker.cut()
             assert broker.records("t") == []
         broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER")
-    assert have() == before
+    deadline = time.monotonic() + 10
+    while left := have() - before:  # a joined thread is listed for a moment longer
+        assert time.monotonic() < deadline, left
+        time.sleep(0.02)
 
 
 def test_brokers_share_a_launcher_and_nothing_else_and_it_ends_with_the_last() -> None:

@@ -154,6 +154,9 @@ def test_kafka_python_consumes_in_a_session_that_has_errors(broker: Broker) -> N
         assert produced(broker) is None
         assert len(until(lambda: consumer.poll(100))) == 1
         fault = broker.fails("Fetch", "NOT_LEADER_OR_FOLLOWER", times=count)
+        deadline = time.monotonic() + WAIT_S
+        while fault.met < count:  # a fetch from before the fault would bring the next record without an error
+            assert not consumer.poll(20) and time.monotonic() < deadline
     assert produced(broker) is None
     assert len(until(lambda: consumer.poll(100))) == 1
     assert fault.met == 2
@@ -183,9 +186,12 @@ def test_answers_are_late(broker: Broker) -> None:
         assert produced(broker) is None
         assert fault.met > 1, "every request is"
     with broker.slow(60, "Produce") as fault:
-        assert produced(broker, **{"message.timeout.ms": 1000}).code() == KafkaError._MSG_TIMED_OUT
-        assert fault.met
-    assert len(broker.records("t")) == 2, "a record whose answer is late was written"
+        producer = Producer(broker.settings_for("confluent"))
+        producer.produce("t", b"x")
+        until(lambda: (producer.poll(0.02), fault.met)[1])
+        assert producer.flush(1) == 1
+        producer.purge()
+    assert len(until(lambda: broker.records("t")[1:])) == 1, "a record whose answer is late was written"
 
 
 def test_clients_are_throttled(broker: Broker) -> None:
@@ -222,13 +228,16 @@ def test_aiokafka_finds_its_way_back(broker: Broker) -> None:
 
 
 def test_nobody_can_connect(broker: Broker) -> None:
-    producer = Producer({**broker.settings_for("confluent"), **QUICK, "message.timeout.ms": 1000})
+    producer = Producer({**broker.settings_for("confluent"), **QUICK})
     assert written(producer) is None
     with broker.unreachable():
-        assert written(producer).code() == KafkaError._MSG_TIMED_OUT
+        producer.produce("t", b"x")
+        assert produced(broker, **{"message.timeout.ms": 1000}).code() == KafkaError._MSG_TIMED_OUT
+        assert producer.flush(0) == 1, "nor does one get through that was connected"
         with pytest.raises(KafkaException):
             AdminClient({**broker.settings_for("confluent"), **QUICK}).list_topics(timeout=0.5)
         assert len(broker.records("t")) == 1
+    assert producer.flush(WAIT_S) == 0
     assert produced(broker) is None
 
 

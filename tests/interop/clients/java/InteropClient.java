@@ -319,11 +319,10 @@ public final class InteropClient {
     }
 
     private Map<String, Object> transaction() throws Exception {
-        return failure(() -> {
-            try (KafkaProducer<byte[], byte[]> producer = producer(Map.of("transactional.id", text("id")))) {
-                producer.initTransactions();
-            }
-        });
+        // Making the first producer loads the client's classes, which is not the broker's time.
+        try (KafkaProducer<byte[], byte[]> producer = producer(Map.of("transactional.id", text("id")))) {
+            return failure(() -> producer.initTransactions());
+        }
     }
 
     private interface Action {

@@ -1,0 +1,17 @@
+"""A broker's log is written by a thread, so a line may come after the answer or metric that it belongs to."""
+
+from __future__ import annotations
+
+import time
+
+from tests.shipped.broker import ShippedBroker
+
+WAIT_SECONDS_MAX = 30.0
+
+
+def assert_logs(broker: ShippedBroker, text: str, *, after: int = 0) -> None:
+    """Wait until the log holds `text` beyond its first `after` characters."""
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while text not in broker.logged()[after:]:
+        assert time.monotonic() < deadline, f"{text!r} was not logged: {broker.tail()}"
+        time.sleep(0.02)
