@@ -246,14 +246,18 @@ def test_a_file_that_cannot_be_read_changes_nothing(
 ) -> None:
     log = LogTail(broker)
     before, files = denied.read_text(), authority.issue("stays-out")
-    denied.write_text(before + f"sha256:{files.fingerprint}\n")
+
+    def put(text: str) -> None:
+        """By rename: a file that is empty for a while is a valid list, and denies nobody."""
+        denied.with_suffix(".new").write_text(text)
+        denied.with_suffix(".new").replace(denied)
+
+    put(before + f"sha256:{files.fingerprint}\n")
     log.wait_for("sessions ended")
-    denied.write_text("")  # as an editor begins
-    time.sleep(0.02)
-    denied.write_text("nonsense\n")
+    put("nonsense\n")
     log.wait_for("the list before it stays in force")
     assert is_refused(mtls.with_certificate(files))
-    denied.write_text(before)
+    put(before)
 
 
 def test_the_list_of_the_configuration(mtls: Connection, static: ClientFiles, broker: ShippedBroker) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.client import Client
+from tests.conformance.process import LogTail
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.nightly_variants
@@ -54,9 +55,13 @@ def test_other_networks_get_no_byte_of_the_admin_api(
     own_directory: Path, extra: dict[str, Any], kafka: bool, http: bool
 ) -> None:
     with ShippedBroker(own_directory, extra=extra) as broker:
+        log = LogTail(broker)
         assert first_bytes(broker).startswith(b"HTTP/1.1 200") is http
         assert first_bytes(broker) == b"" or http
         if kafka:
             with Client(broker.connection()) as client:
                 assert client.create_topic()
-        assert ("its network is not allowed" in broker.logged()) is not http
+        if http:
+            assert "its network is not allowed" not in broker.logged()
+        else:
+            log.wait_for("its network is not allowed")

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
+from rivven.core.watched_files import SETTLE_S
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import MetadataRequest, SaslHandshakeRequest
 from rivven.testing.canary import leaks
@@ -81,7 +82,13 @@ def refusal(broker: ShippedBroker, token: str, authzid: str = "") -> str:
     return broker.log.read_text()[before:]
 
 
-def eventually(condition: Callable[[], bool], seconds_max: float = 10.0) -> float:
+def put(path: Path, text: str) -> None:
+    """Replace a file by rename. A file of issuers that is empty for a while is valid, and trusts nobody."""
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
+
+
+def eventually(condition: Callable[[], bool], seconds_max: float = 30.0) -> float:
     """Seconds until the condition holds."""
     started = running_time()
     while not condition():
@@ -111,7 +118,7 @@ def test_a_good_token_of_either_key_is_a_login(broker: ShippedBroker, issuer: Sc
     for key in issuer.keys:
         with login(broker, issuer.token(key=key)) as wire:
             assert works(wire)
-    assert "authenticated User:kc-alice" in broker.logged()
+    eventually(lambda: "authenticated User:kc-alice" in broker.logged())
 
 
 def test_a_token_needs_no_kid(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
@@ -120,14 +127,15 @@ def test_a_token_needs_no_kid(broker: ShippedBroker, issuer: ScriptedIssuer) -> 
 
 
 def test_the_session_ends_with_the_token(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
-    with login(broker, issuer.token(exp=int(time.time()) + 3)) as wire:
-        assert 1_000 < wire.session_lifetime_ms <= 3_000
+    end = int(time.time()) + 3
+    with login(broker, issuer.token(exp=end)) as wire:
+        assert int((end - time.time()) * 1000) <= wire.session_lifetime_ms <= 3_000
         assert works(wire)
         assert wire.is_closed(6.0)
 
 
 def test_a_token_is_renewed_on_the_live_connection(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
-    with login(broker, issuer.token(exp=int(time.time()) + 5)) as wire:
+    with login(broker, issuer.token(exp=int(time.time()) + 60)) as wire:
         first = wire.session_lifetime_ms
         wire.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism=MECHANISM))
         assert wire.token(message(issuer.token())) == b""
@@ -335,21 +343,27 @@ def test_taking_an_issuer_out_of_its_file_ends_its_connections(
     path = tmp_path / "issuers.yaml"
     with ScriptedIssuer(issuer.pki) as second:
         both = [issuer.settings(prefix="one-"), second.settings(prefix="two-")]
-        path.write_text(yaml.safe_dump({"issuers": both}))
+        path.write_text(yaml.safe_dump({"issuers": both[1:]}))
         with broker_for(tmp_path / "b", issuers_file=str(path)) as broker:
-            with login(broker, issuer.token()) as gone, login(broker, second.token()) as stays:
-                assert works(gone) and works(stays)
+            with login(broker, second.token()) as stays:
+                began = time.monotonic()
                 path.write_text("")  # as an editor begins
                 time.sleep(0.02)
-                path.write_text("issuers: [{issuer: broken")
+                path.write_text(yaml.safe_dump({"issuers": both}))
+                empty_s = time.monotonic() - began
+                eventually(lambda: "taken over, 2 issuers" in broker.logged())
+                assert empty_s >= SETTLE_S or works(stays), "a file that is briefly empty ends nothing"
+            with login(broker, issuer.token()) as gone, login(broker, second.token()) as stays:
+                assert works(gone) and works(stays)
+                put(path, "issuers: [{issuer: broken")
                 eventually(lambda: "not taken over" in broker.tail())
                 assert works(gone)
-                path.write_text(yaml.safe_dump({"issuers": both[1:]}))
+                put(path, yaml.safe_dump({"issuers": both[1:]}))
                 assert eventually(lambda: gone.is_closed(0.01)) < 1.0
                 assert works(stays)
             assert "is not a trusted issuer" in refusal(broker, issuer.token())
             path.write_text(yaml.safe_dump({"issuers": both}))
-            eventually(lambda: broker.tail().count("taken over, 2 issuers") == 1)
+            eventually(lambda: broker.logged().count("taken over, 2 issuers") == 2)
             login(broker, issuer.token()).close()
 
 

@@ -23,6 +23,7 @@ from tests.conformance.test_oauthbearer import (
     eventually,
     login,
     message,
+    put,
     refusal,
     works,
 )
@@ -183,7 +184,7 @@ def test_a_token_ends_with_the_issuer_of_its_maker(tmp_path: Path, issuer: Scrip
                     tokens.append(made_token(wire))
             with login(broker, tokens[0]) as gone, login(broker, tokens[1]) as stays:
                 assert works(gone) and works(stays)
-                path.write_text(yaml.safe_dump({"issuers": both[1:]}))
+                put(path, yaml.safe_dump({"issuers": both[1:]}))
                 assert closed_within(gone, PROMISED_S)
                 assert works(stays)
             why = f"made with a jwt: the issuer {issuer.url} is no longer trusted"

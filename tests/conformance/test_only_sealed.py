@@ -108,6 +108,7 @@ def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bo
         assert client.fetch(topic, offset).error_code == REFUSED
         assert client.produce(topic, batch(b"more")).error_code == REFUSED, "it is offline"
         assert len(client.values(other)) == 6 and client.produced(other, b"more") == 6
+    tail.wait_for(f"partition {topic_id}-0 is offline")
     [said] = tail.lines(f"partition {topic_id}-0 is offline")
     assert f"{path}, position 0: {path.name} is not sealed, and by the key store" in said
     assert metric(place.broker, "rivven_partitions_offline") == 1

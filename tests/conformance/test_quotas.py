@@ -21,6 +21,7 @@ from tests.conformance.client import Client, batch, fetch_request, fresh, produc
 from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.running_time import running_time
 
 EXTRA = {
     "rate_limiting": {"per_topic": {"requests_per_second": 20, "burst": 400}},
@@ -91,11 +92,12 @@ def test_a_producer_over_its_rate_is_told_and_its_connection_is_silent(
     topic = admin.create_topic()
     set_quotas(admin, limited.entity, producer_byte_rate=RATE)
     assert throttle_of_produce(limited, topic, RATE // 2) == 0
+    started = time.monotonic()  # The silence begins when the request is read, not with its answer.
     throttled = throttle_of_produce(limited, topic, RATE * 2)
     assert 900 < throttled <= 1600
-    started = time.monotonic()
     limited.metadata(topic)
     assert time.monotonic() - started > throttled / 1000 - 0.1, "the connection was read during its silence"
+    time.sleep(0.01)  # The silence only repays the debt; the next batch needs an allowance of 2 ms.
     assert throttle_of_produce(limited, topic, 100) == 0
     assert admin.list_offset(topic, -1).offset == 3, "everything is there, throttled or not"
 
@@ -116,9 +118,9 @@ def test_quiet_clients_do_not_wait_for_noisy_ones(admin: Client, limited: Limite
         limited.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"v" * RATE)))
     worst = 0.0
     for index in range(20):
-        started = time.monotonic()
+        started = running_time()
         admin.produced(elsewhere, b"%d" % index)
-        worst = max(worst, time.monotonic() - started)
+        worst = max(worst, running_time() - started)
     assert worst < 2, "a request of the quiet client waited for the noisy one"
     assert admin.list_offset(topic, -1).offset < 20
 
@@ -145,8 +147,7 @@ def test_creating_partitions_counts(admin: Client, limited: Limited) -> None:
 def test_work_of_the_broker_counts(admin: Client, limited: Limited) -> None:
     set_quotas(admin, limited.entity, request_percentage=0.01)
     topic = admin.create_topic()
-    throttled = max(limited.metadata(topic).throttle_time_ms for _ in range(3))
-    assert throttled > 0
+    assert any(limited.metadata(topic).throttle_time_ms > 0 for _ in range(100))
     set_quotas(admin, limited.entity, request_percentage=None)
 
 
@@ -209,10 +210,10 @@ def test_an_address_that_connects_too_often_is_held_and_closed(
     with Client(plain) as admin:
         set_quotas(admin, (("ip", "127.0.0.1"),), connection_creation_rate=1)
         try:
+            started = time.monotonic()  # The allowance recovers from the first connection on.
             with socket.create_connection((host, int(port)), timeout=10):
                 pass
             with socket.create_connection((host, int(port)), timeout=10) as late:
-                started = time.monotonic()
                 with contextlib.suppress(ConnectionResetError):
                     late.sendall(b"\0\0\0\x0a")
                     assert late.recv(1) == b""

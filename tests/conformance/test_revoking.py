@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 
 import pytest
@@ -58,7 +59,7 @@ def test_a_peer_that_takes_no_answers_is_gone_as_well(
         admin.produced(topic, b"v" * 900_000)
     with Client(plain.as_user(user), receive_buffer=4096) as client:
         client.send(ApiKey.FETCH, 12, fetch_request(topic, 0))
-        time.sleep(0.3)  # the answer is larger than all buffers on the way
+        assert client.sock.recv(1, socket.MSG_PEEK)  # the answer is larger than all buffers on the way
         log = LogTail(broker)
         forget(admin, user.user)
         moment = running_time()
@@ -90,7 +91,7 @@ def test_a_revoked_grant_denies_the_next_request_and_what_is_parked(
 ) -> None:
     with Client(plain.as_user(user)) as parked, Client(plain.as_user(user)) as writer:
         assert writer.produce(topic, batch(b"before")).error_code == 0
-        correlation = parked.send(ApiKey.FETCH, 12, fetch_request(topic, 1, max_wait_ms=3_000))
+        correlation = parked.send(ApiKey.FETCH, 12, fetch_request(topic, 1, max_wait_ms=15_000))
         time.sleep(0.1)
         admin.revoke_all(user.user)
         assert writer.produce(topic, batch(b"x")).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED

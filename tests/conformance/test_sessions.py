@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from rivven.errors import ErrorCode
 from tests.conformance.client import Client
-from tests.conformance.process import LogTail
+from tests.conformance.process import LOG_SECONDS_MAX, LogTail
 from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
-LIFETIME_S = 1.5
+LIFETIME_S = 3.0
+"""Three renewals outlast it, and each of them may be almost two seconds late."""
+
 SETTINGS = {
     "connection.failed.authentication.delay.ms": 0,
     "connections.max.reauth.ms": int(LIFETIME_S * 1000),
@@ -24,31 +27,42 @@ SETTINGS = {
 def test_a_session_is_renewed_on_the_live_connection(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
-        assert 1000 < client.session_lifetime_ms <= LIFETIME_S * 1000
+        assert 2000 < client.session_lifetime_ms <= LIFETIME_S * 1000
         for _ in range(3):
             time.sleep(1.05)
             client.login(plain.account)
-            assert 1000 < client.session_lifetime_ms <= LIFETIME_S * 1000
+            assert 2000 < client.session_lifetime_ms <= LIFETIME_S * 1000
             assert client.metadata().brokers
 
 
-@pytest.mark.parametrize("handshake", [0, 1])
-def test_at_its_end_the_connection_closes_even_if_nothing_is_asked(
-    broker: ShippedBroker, plain: Connection, handshake: int
-) -> None:
-    assert plain.account is not None
+def test_at_its_end_the_connection_closes(broker: ShippedBroker, plain: Connection) -> None:
+    """Three connections wait for their ends at the same time."""
     log = LogTail(broker)
+    with ThreadPoolExecutor() as pool:
+        idle = [pool.submit(closes_even_if_nothing_is_asked, plain, handshake) for handshake in (0, 1)]
+        closes_after_answering_what_was_begun(plain)
+        for outcome in idle:
+            outcome.result()
+    deadline = time.monotonic() + LOG_SECONDS_MAX
+    while len(log.lines("session expired")) < 3:
+        assert time.monotonic() < deadline, log.lines()
+        time.sleep(0.01)
+
+
+def closes_even_if_nothing_is_asked(plain: Connection, handshake: int) -> None:
+    assert plain.account is not None
     with Client(plain, login=False) as client:
         started = time.monotonic()
         client.login(plain.account, handshake=handshake)
         assert client.is_closed(LIFETIME_S + 2)
-        assert time.monotonic() - started > LIFETIME_S * 0.9
-    log.wait_for("session expired")
+        assert time.monotonic() - started > LIFETIME_S * 0.95
 
 
-def test_what_was_begun_before_the_end_is_answered_then_the_connection_closes(plain: Connection) -> None:
+def closes_after_answering_what_was_begun(plain: Connection) -> None:
     with Client(plain) as client:
-        entry = client.fetch(client.create_topic(), 0, max_wait_ms=int(LIFETIME_S * 1000) + 300)
+        topic = client.create_topic()
+    with Client(plain) as client:
+        entry = client.fetch(topic, 0, max_wait_ms=int(LIFETIME_S * 1000) + 300)
         assert entry.error_code == 0
         assert client.is_closed(2)
 
@@ -80,6 +94,7 @@ def test_renewing_as_another_user_or_mechanism_closes(plain: Connection) -> None
     assert plain.account is not None
     with Client(plain) as client:
         other = client.create_user()
+    with Client(plain) as client:
         with pytest.raises(Refused) as refused:
             client.login(other)
         assert refused.value.code == ErrorCode.SASL_AUTHENTICATION_FAILED

@@ -18,6 +18,7 @@ from tests.conformance.live import KINDS, PROMISED_S, Live, is_refused
 from tests.conformance.process import LogTail
 from tests.conformance.tls_peers import Returning, connected, served_by
 from tests.conformance.web import Web
+from tests.conformance.wire import Closed
 from tests.shipped.authority import Authority, Issued
 from tests.shipped.broker import START_SECONDS_MAX, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
@@ -340,6 +341,7 @@ class TestClients:
             deadline = time.monotonic() + PICKED_UP_S
             while peer.is_answered():
                 assert time.monotonic() < deadline, world.broker.tail()
+                time.sleep(0.05)  # Each attempt stays open and counts towards the limit of its address.
         assert is_refused(world.connection(MTLS, client))
         self.restore(world, client)
 
@@ -347,9 +349,14 @@ class TestClients:
         log = LogTail(world.broker)
         client = world.clients.issue("late")
         with Client(world.connection(MTLS, client)) as live:
-            world.revoke(seconds=2.0)
-            log.wait_for("crl_path has changed")
             assert live.metadata().brokers
+            end = int(time.time()) + 2  # A list states whole seconds.
+            world.revoke(seconds=2.0)
+            log.wait_for("listeners.ssl.tls.crl_path has changed")
+            try:
+                assert live.metadata().brokers
+            except (Closed, OSError):
+                assert time.time() >= end, "the connection stays while the list is valid"
             line = log.wait_for("has expired: its certificates are refused")
             assert "the list of CN=clients" in line
             assert live.is_closed(PROMISED_S)

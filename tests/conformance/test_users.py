@@ -281,9 +281,9 @@ class TestAttack:
             waits = []
             for _ in range(5):
                 for account in (victim, other):
-                    started = time.monotonic()
+                    started = running_time()
                     assert logs_in(broker, account, mechanism)
-                    waits.append(time.monotonic() - started)
+                    waits.append(running_time() - started)
             over.set()
             for thread in threads:
                 thread.join(20)

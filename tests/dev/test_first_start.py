@@ -19,6 +19,7 @@ from cryptography import x509
 from tests.dev.stranger import Stranger
 from tests.shipped.dev import DevBroker, has_ipv6_loopback
 from tests.shipped.on_disk import holding, statuses
+from tests.shipped.ports import free_port
 
 pytestmark = pytest.mark.slow
 
@@ -252,9 +253,7 @@ def test_one_signal_drains_and_ends_with_zero(dev: DevBroker, number: signal.Sig
 
 def test_port_option(tmp_path: Path) -> None:
     """Somebody whose 9092 is taken adds one option; nothing else has to be known."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     broker = DevBroker(tmp_path)
     broker.server_environment = dict(broker.environment)
     broker.start(["--port", str(port)])
