@@ -22,8 +22,8 @@ settings.register_profile("shared", deadline=None, derandomize="RIVVEN_SIM_SEEDS
 settings.load_profile("shared")
 
 # The broker and the CLI read these; a developer's own values must not reach a test. Without bytecode every
-# command that a test starts would compile what it imports.
-_FOREIGN = ("RIVVEN_", "PYTHONWARNINGS", "PYTHONDONTWRITEBYTECODE")
+# command that a test starts would compile what it imports. Unbuffered output would hide a missing flush.
+_FOREIGN = ("RIVVEN_", "PYTHONWARNINGS", "PYTHONDONTWRITEBYTECODE", "PYTHONUNBUFFERED")
 # These steer the suite itself.
 _OURS = (
     "RIVVEN_EVENT_LOOP",

@@ -66,6 +66,7 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
     settle()
     for line in broker.start_lines:
         sys.stdout.write(line + "\n")
+    sys.stdout.flush()
     _announce(broker.ready_facts() | {"event_loop": event_loop}, ready_file)
     await broker.start_metrics()
     settle_late_imports()
