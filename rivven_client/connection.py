@@ -30,7 +30,7 @@ UNREACHABLE_AFTER_S = 4.0  # all brokers down for this long is an answer; a rest
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
 """A blocking call does not see that a login was refused; the first slices are short because most are refused
-at once, the later ones long enough for a slow broker's answer."""
+at once. They grow beyond the limit only while a broker is connected."""
 
 _FILES = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 
@@ -143,7 +143,10 @@ class Connection:
             try:
                 return function(*arguments, timeout=min(slice_s, self.timeout_s), **options)
             except KafkaException as error:
-                slice_s = min(2 * slice_s, SLICE_S_MAX)
+                # Each slice asks anew, so one of them must be long enough for a slow broker's answer.
+                slow = error.args[0].code() == KafkaError._TIMED_OUT and self._down_since is None
+                left_s = max(SLICE_S_MAX, deadline - time.monotonic())
+                slice_s = min(2 * slice_s, left_s if slow else SLICE_S_MAX)
                 failure = from_kafka_error(error.args[0])
                 if self._admin is not None:
                     self._admin.poll(0)

@@ -20,6 +20,7 @@ from rivven_client import (
     Payloads,
     PipelinedClient,
     Producer,
+    Profile,
     Refused,
     Unavailable,
     connection,
@@ -225,3 +226,19 @@ def test_administration_forgets_an_outage_that_is_over(broker, login, topic, mon
         admin.topic(topic)
         with broker.slow(2, "DeleteTopics"):
             admin.delete_topic(topic)
+
+
+def test_an_error_among_the_records_is_raised_and_is_no_record(login):
+    with (
+        pytest.raises(ClientFailed, match="missing"),
+        sync.Consumer("missing", group="g", **login) as consumer,
+    ):
+        next(iter(consumer))
+
+
+@pytest.mark.slow
+def test_a_broker_that_always_takes_over_a_second_is_waited_for(broker, topic):
+    asking = connection.Connection(Profile("slow", broker.settings_for("confluent")), 60)
+    assert topic in asking.call(asking.admin().list_topics).topics
+    with broker.slow(1.1, "Metadata"):
+        assert topic in asking.call(asking.admin().list_topics).topics

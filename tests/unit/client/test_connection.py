@@ -35,7 +35,7 @@ def connection(timeout_s: float = 15.0) -> Connection:
 def test_slices_grow_and_the_answer_is_returned() -> None:
     silent = Silent(6, "answer")
     assert connection().call(silent) == "answer"
-    assert silent.slices == [0.2, 0.4, 0.8, SLICE_S_MAX, SLICE_S_MAX, SLICE_S_MAX]
+    assert silent.slices == [0.2, 0.4, 0.8, 1.6, 3.2, 6.4]
 
 
 def test_no_slice_is_longer_than_the_timeout() -> None:
