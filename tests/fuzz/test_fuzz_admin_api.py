@@ -46,6 +46,7 @@ def broker_for(directory: Path, authority: ClientAuthority) -> ShippedBroker:
             },
         },
         auth={"mtls_mapping": {"type": "common_name"}},
+        storage={"encryption": {"enabled": True}},  # Otherwise the routes about keys only answer 501.
     )
     return broker
 
