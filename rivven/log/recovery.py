@@ -377,7 +377,9 @@ def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
                     break
                 end = header.last_offset + 1
             else:
-                return end
+                # A torn index may point behind the last batch.
+                if end > segment.base_offset or last_offset == NOT_INDEXED:
+                    return end
         except BatchDamaged:
             if last_offset == NOT_INDEXED:
                 raise

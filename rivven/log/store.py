@@ -461,9 +461,10 @@ class LogStore:
     async def change_epochs(self, loaded: LoadedLog, epochs: LeaderEpochs) -> None:
         """Make these epochs durable and then use them. Raises KAFKA_STORAGE_ERROR."""
         try:
-            if epochs.current < self.leader_epoch:
-                # A start uses the higher epoch of checkpoint and file, so the checkpoint goes first.
-                self.leader_epoch = epochs.current
+            # The checkpoint goes first where a crash would otherwise bring back a higher epoch, or records
+            # below the log start, whose epochs are already dropped.
+            if epochs.current < self.leader_epoch or loaded.saved_start < self.log_start_offset:
+                self.leader_epoch = min(self.leader_epoch, epochs.current)
                 await self.context.checkpoints.save(self)
                 self.check_usable()
             await self.save_file(partial(save_epochs, epochs=epochs), "write leader epochs")

@@ -166,6 +166,18 @@ def test_a_follower_keeps_a_beginning_of_what_it_was_sent(first: int) -> None:
     assert set(seen) == {"plain cuts", "sealed cuts", "power cuts while truncating"}
 
 
+RARE = {
+    1400: "epochs are saved while the log start is not",
+    3612: "a torn index points behind its segment",
+    4347: "every segment file is deleted",
+}
+
+
+@pytest.mark.parametrize("seed", RARE, ids=RARE.get)
+def test_rare_histories(seed: int) -> None:
+    simulate(range(seed, seed + 1))
+
+
 @pytest.mark.parametrize("rule", ["the lower end is synced", "gaps are noted"])
 def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if rule == "gaps are noted":
