@@ -73,7 +73,6 @@ class Observer(threading.Thread):
 
 
 @pytest.mark.parametrize("run", range(RUNS))
-@pytest.mark.slow_variants
 def test_kill_under_load(site: Site, run: int) -> None:
     if run % RUNS_PER_TOPIC == 0 and run:
         site.begin_again(site.reference.create_topic(f"ledger-{run}", PARTITIONS, SETTINGS))

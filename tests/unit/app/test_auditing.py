@@ -23,6 +23,7 @@ from rivven.config.load import validate
 from rivven.config.models import Config
 from rivven.core.extensions import Extensions
 from rivven.core.failures import StartFailed
+from rivven.identity.session_audit import audit_sessions
 from rivven.identity.sessions import Refusal, Sessions
 from rivven.keys.key_file import KeyFileRefused, PrivateFiles
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
@@ -145,7 +146,7 @@ async def test_a_password_that_cannot_be_read_refuses_the_start(tmp_path: Path) 
 async def test_a_failed_login_is_recorded_with_its_reason(tmp_path: Path) -> None:
     trail, sessions = made(config(tmp_path)), Sessions()
     await trail.start()
-    trail.follow(sessions)
+    audit_sessions(sessions, trail.trail)
     sessions.refused(Refusal("7", "10.0.0.9", "main", "PLAIN", "the user 'x' is disabled"))
     await trail.close()
     event = json.loads((tmp_path / "audit" / "audit.log").read_bytes().splitlines()[0])
