@@ -38,6 +38,17 @@ def run(config: Config, *, config_path: Path | None = None, ready_file: Path | N
         return failure.exit_code
     except KeyboardInterrupt:
         return ExitCode.FORCED
+    finally:
+        _drop_unwritable_output()
+
+
+def _drop_unwritable_output() -> None:
+    """Python exits with code 120 if it cannot flush its output, as happens once the terminal is closed."""
+    for descriptor in (1, 2):
+        try:
+            os.write(descriptor, b"")
+        except OSError:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
 
 
 def print_failure(failure: StartFailed) -> None:
