@@ -78,6 +78,7 @@ class BulkWriter:
         self._telling = connection.producer(self._settings)
         self._quick: Producer | None = None
         self._held: list[Record] = []
+        self._connected: set[int] = set()
         self._sent = 0
         self._seen = 0
 
@@ -96,15 +97,12 @@ class BulkWriter:
         """Queue records; blocks while the queue is full."""
         if not records:
             return
-        if not self._sent:
-            self._connect(self._telling)
         if self._sent + len(records) < MANY:
             self._send(self._telling, records)
             return
         if self._quick is None:
             only_errors = {**self._settings, "delivery.report.only.error": True}
             self._quick = self._connection.producer(only_errors)
-            self._connect(self._quick)
         self._flush(self._telling)  # what it has comes first
         ready = [*self._held, *records]
         self._held = [ready.pop()]
@@ -116,7 +114,8 @@ class BulkWriter:
         from confluent_kafka import KafkaException
 
         with suppress(KafkaException):
-            for _ in range(2):
+            found = producer.list_topics(self._topic, CONNECT_S).topics.get(self._topic)
+            if found is not None and found.error is None:
                 producer.list_topics(self._topic, CONNECT_S)
 
     def pause(self) -> None:
@@ -150,16 +149,27 @@ class BulkWriter:
             except KafkaException as error:
                 raise from_kafka_error(error.args[0], self._topic) from None
         self._sent += len(records)
+        if id(producer) not in self._connected:  # Records come first, so that a refusal is reported for them.
+            self._connected.add(id(producer))
+            self._connect(producer)
         self._serve(producer, 0)
 
     def _serve(self, producer: Producer, seconds: float) -> None:
-        producer.poll(seconds)
+        self._wait(producer.poll, seconds)
         self._check()
+
+    def _wait(self, wait: Callable[[float], int], seconds: float) -> int:
+        from confluent_kafka import KafkaException
+
+        try:
+            return wait(seconds)
+        except KafkaException as error:  # A user who may write nowhere gets no producer id.
+            raise from_kafka_error(error.args[0], self._topic) from None
 
     def _flush(self, producer: Producer) -> None:
         deadline, left = time.monotonic() + self._connection.timeout_s, len(producer)
         while left:
-            before, left = left, producer.flush(0.1)
+            before, left = left, self._wait(producer.flush, 0.1)
             self._check()
             if left < before:
                 deadline = time.monotonic() + self._connection.timeout_s
