@@ -9,6 +9,8 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
+else:  # `inspect.signature` evaluates the annotations of a struct.
+    Message = Any
 
 Value = TypeVar("Value", covariant=True)
 Headers = list[tuple[str, bytes | None]]

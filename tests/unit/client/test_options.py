@@ -1,8 +1,19 @@
 """A slip in the arguments of a client is refused: ignored, it could mean no TLS or no commits."""
 
+import inspect
+
 import pytest
 
-from rivven_client import Admin, Consumer, PipelinedClient, Producer, Refused, ResilientClient, Unavailable
+from rivven_client import (
+    Admin,
+    Consumer,
+    PipelinedClient,
+    Producer,
+    Record,
+    Refused,
+    ResilientClient,
+    Unavailable,
+)
 from rivven_client.credentials import profile_for
 from rivven_client.resilience import Resilience
 from rivven_client.resilient import ResilientAdmin
@@ -43,3 +54,7 @@ def test_a_repeat_gets_only_the_rest_of_the_deadline():
 
     admin.read(fails_once)
     assert timeouts[1] < timeouts[0] <= admin.connection.timeout_s == 10
+
+
+def test_records_have_signatures() -> None:
+    assert "value" in inspect.signature(Record).parameters
