@@ -30,7 +30,7 @@ while lines := sys.stdin.buffer.readlines(1 << 18):
     collections.deque(map(producer.produce, itertools.repeat(sys.argv[2]), lines), 0)
 producer.flush()
 """
-"""The least that a program on confluent-kafka can do: no Python for a line, and no look at errors."""
+"""A peer on the same library: no Python for a line, and no look at errors."""
 
 
 def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
