@@ -13,6 +13,8 @@ data_dir: data
 node:
   # The node id clients see; fixed at first start.
   id: 1
+  # The rack or zone of this node. Copies of a partition go to different racks.
+  rack: null
 
 # Addresses clients connect to.
 listeners:
@@ -30,6 +32,33 @@ listeners:
     # tls: {cert_path: ..., key_path: ...}
     # Networks whose addresses may connect here; empty allows all.
     allowed_cidrs: []
+
+# Makes this node part of a cluster. Without it, the node runs alone.
+# cluster:
+#   # Where the other nodes connect.
+#   listener:
+#     # Address and port to listen on for other nodes.
+#     bind: 127.0.0.1:9393
+#     # Address told to other nodes; needed when bind covers all addresses.
+#     # advertised: broker-2.example.com:9393
+#   # Reference to the secret that all nodes share: file:PATH or env:NAME. This key and its file are
+#   # followed while the node runs.
+#   secret: env:RIVVEN_CLUSTER_SECRET
+#   # A second secret that other nodes may use during a rotation. It is followed in the same way.
+#   # accepted_secret: file:/etc/rivven/next-cluster-secret
+#   # A certificate for node-ID.peers.rivven.internal from your own authority, instead of the one made
+#   # from the secret.
+#   # tls: {cert_path: ..., key_path: ..., ca_path: ...}
+#   # Cluster listeners of existing nodes, for a node that is not a member yet.
+#   # join: [broker-1.example.com:9393]
+#   # Whether a new node with the secret joins at once or waits for approval. One of: open, approve.
+#   enrolment: open
+#   # Whether a node that cannot reach the voters keeps serving clients. One of: serve, stop.
+#   isolated: serve
+#   # How many nodes vote on the metadata: 3 or 5.
+#   voters: 3
+#   # A node that is silent for this long loses its leaderships.
+#   session_timeout_secs: 5
 
 # Shared by the listeners.
 server:

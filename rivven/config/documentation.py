@@ -30,6 +30,10 @@ _EXAMPLES: dict[str, str] = {
     "listeners.protocol": "sasl_ssl",
     "listeners.advertised": "broker.example.com:9092",
     "listeners.sasl": "[SCRAM-SHA-256, SCRAM-SHA-512]",
+    "cluster.listener.bind": "127.0.0.1:9393",
+    "cluster.listener.advertised": "broker-2.example.com:9393",
+    "cluster.accepted_secret": "file:/etc/rivven/next-cluster-secret",
+    "cluster.join": "[broker-1.example.com:9393]",
     "server.tls.cert_path": "/etc/rivven/tls/server.crt",
     "server.tls.key_path": "/etc/rivven/tls/server.key",
     "server.tls.key_password": "file:/etc/rivven/tls/key-password",
@@ -106,7 +110,8 @@ start.
 
 Under `broker:`, by Kafka's names. A setting marked with a key of the file is set by that key and only
 reported under its Kafka name. Settings that give topics their default can be changed while the broker runs
-(IncrementalAlterConfigs on the broker); all others need a restart.
+(IncrementalAlterConfigs on the broker); all others need a restart. With a `cluster` section, the default
+of `min.insync.replicas` is 2.
 
 | setting | type | default | accepts | set by | meaning |
 |---|---|---|---|---|---|
@@ -160,9 +165,11 @@ def _section(key: str, info: FieldInfo) -> list[str]:
     if key == "broker":
         return ["broker:", *_broker_lines()]
     model = _model_of(info.annotation)
-    if model is not None:
-        return [f"{key}:", *_fields(model, key, 2)]
-    return [f"{key}: {_yaml(info.get_default())}"]
+    if model is None:
+        return [f"{key}: {_yaml(info.get_default())}"]
+    lines = [f"{key}:", *_fields(model, key, 2)]
+    # The presence of this section alone makes a cluster.
+    return [f"# {line}" for line in lines] if key == "cluster" else lines
 
 
 def _fields(model: type[BaseModel], path: str, indent: int, first: str = "") -> list[str]:

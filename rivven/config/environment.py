@@ -46,7 +46,8 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
 
 
 def _concerns_configuration(parts: list[str]) -> bool:
-    return len(parts) > 1 or parts[0] in fields_at(())
+    # RIVVEN_CLUSTER is a likely name for a variable of the operator, and a text cannot set a section.
+    return len(parts) > 1 or (parts[0] in fields_at(()) and parts[0] != "cluster")
 
 
 def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
@@ -121,6 +122,6 @@ def _kind_of(location: list[int | str], part: str) -> str:
 
 def _value(kind: str, text: str) -> object:
     """Convert a text for its key. Lists of names are split at commas; the rest is read as in the file."""
-    if kind == "list[str]":
+    if kind.startswith(("list[str]", "list[typing.Annotated[str,")):
         return [part.strip() for part in text.split(",")] if text.strip() else []
     return text.strip() if kind in ("bool", "int", "float") else text

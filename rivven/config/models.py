@@ -26,6 +26,7 @@ from rivven.config.broker_settings import (
     parse_broker_settings,
     topic_defaults,
 )
+from rivven.config.cluster import CLUSTER_DEFAULTS, ClusterConfig
 from rivven.config.file_keys import is_given, value_of
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
@@ -44,6 +45,13 @@ class NodeConfig(Strict):
     """Who this node is in the cluster."""
 
     id: int = Field(default=1, ge=0, le=INT_MAX, description="The node id clients see; fixed at first start.")
+    rack: str | None = Field(
+        default=None,
+        min_length=1,
+        max_length=255,
+        coerce_numbers_to_str=True,
+        description="The rack or zone of this node. Copies of a partition go to different racks.",
+    )
 
 
 class ServerConfig(Strict):
@@ -84,6 +92,9 @@ class Config(Strict):
     listeners: list[ListenerConfig] = Field(
         min_length=1, max_length=LISTENERS_MAX, description="Addresses clients connect to."
     )
+    cluster: ClusterConfig | None = Field(
+        default=None, description="Makes this node part of a cluster. Without it, the node runs alone."
+    )
     server: ServerConfig = Field(default=ServerConfig(), description="Shared by the listeners.")
     auth: AuthConfig = Field(default=AuthConfig(), description="Authentication.")
     authorization: AuthorizationConfig = Field(default=AuthorizationConfig(), description="Authorisation.")
@@ -110,7 +121,8 @@ class Config(Strict):
     def broker(self) -> Mapping[str, SettingValue]:
         """Every broker setting by its Kafka name, including defaults and those set by other keys of the
         file."""
-        return MappingProxyType({**broker_defaults(), **self._from_keys(), **self._own_broker_values()})
+        defaults = {**broker_defaults(), **self._cluster_defaults()}
+        return MappingProxyType({**defaults, **self._from_keys(), **self._own_broker_values()})
 
     @cached_property
     def broker_explicit(self) -> frozenset[str]:
@@ -121,7 +133,8 @@ class Config(Strict):
     @cached_property
     def topic_defaults(self) -> Mapping[str, str]:
         """The default of every topic setting, as text by its Kafka name."""
-        return MappingProxyType(topic_defaults({name: self.broker[name] for name in self.broker_explicit}))
+        names = self.broker_explicit.union(self._cluster_defaults())
+        return MappingProxyType(topic_defaults({name: self.broker[name] for name in names}))
 
     def tls_of(self, listener: ListenerConfig) -> TlsConfig | None:
         """The TLS settings a listener uses: its own, else those of the server; None without TLS."""
@@ -165,6 +178,9 @@ class Config(Strict):
         if self.admin_asks_for_certificates or any(map(self.names_by_certificate, self.listeners)):
             return {"auth.mtls_mapping": self.auth.mtls_mapping.prefix}
         return {}
+
+    def _cluster_defaults(self) -> Mapping[str, SettingValue]:
+        return CLUSTER_DEFAULTS if self.cluster else {}
 
     def _own_broker_values(self) -> dict[str, SettingValue]:
         return parse_broker_settings(self.broker_overrides)

@@ -1,0 +1,81 @@
+"""The section that makes a node part of a cluster. Values only."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import Field, field_validator, model_validator
+
+from rivven.config.listeners import WILDCARD_HOSTS
+from rivven.config.secrets import SecretReference
+from rivven.config.tls import CertificatePair
+from rivven.config.values import FilePath, HostPort, Strict, parse_address
+
+SECRET_VARIABLE = "RIVVEN_CLUSTER_SECRET"  # noqa: S105 - the name of a variable
+
+JOIN_ADDRESSES_MAX = 100  # a cluster has no more nodes
+
+CLUSTER_DEFAULTS = {"min.insync.replicas": 2}
+"""Broker settings that have another default in a cluster."""
+
+
+class PeerListenerConfig(Strict):
+    """The address that the other nodes connect to."""
+
+    bind: HostPort = Field(description="Address and port to listen on for other nodes.")
+    advertised: HostPort | None = Field(
+        default=None, description="Address told to other nodes; needed when bind covers all addresses."
+    )
+
+    @model_validator(mode="after")
+    def _can_be_reached(self) -> PeerListenerConfig:
+        if parse_address(self.advertised or self.bind).host in WILDCARD_HOSTS:
+            raise ValueError("advertised must name one address that the other nodes can reach")
+        return self
+
+
+class PeerTlsConfig(CertificatePair):
+    """A node's certificate from the operator's own authority."""
+
+    ca_path: FilePath = Field(description="The authorities that issue the certificates of nodes, PEM.")
+
+
+class ClusterConfig(Strict):
+    """How this node finds the others and proves that it belongs to them."""
+
+    listener: PeerListenerConfig = Field(description="Where the other nodes connect.")
+    secret: SecretReference = Field(
+        default=SecretReference(f"env:{SECRET_VARIABLE}"),
+        description="Reference to the secret that all nodes share: file:PATH or env:NAME. "
+        "This key and its file are followed while the node runs.",
+    )
+    accepted_secret: SecretReference | None = Field(
+        default=None,
+        description="A second secret that other nodes may use during a rotation. "
+        "It is followed in the same way.",
+    )
+    tls: PeerTlsConfig | None = Field(
+        default=None,
+        description="A certificate for node-ID.peers.rivven.internal from your own authority, "
+        "instead of the one made from the secret.",
+    )
+    join: list[HostPort] = Field(
+        default=[],
+        max_length=JOIN_ADDRESSES_MAX,
+        description="Cluster listeners of existing nodes, for a node that is not a member yet.",
+    )
+    enrolment: Literal["open", "approve"] = Field(
+        default="open", description="Whether a new node with the secret joins at once or waits for approval."
+    )
+    isolated: Literal["serve", "stop"] = Field(
+        default="serve", description="Whether a node that cannot reach the voters keeps serving clients."
+    )
+    voters: Literal[3, 5] = Field(default=3, description="How many nodes vote on the metadata: 3 or 5.")
+    session_timeout_secs: float = Field(
+        default=5.0, ge=1, le=300, description="A node that is silent for this long loses its leaderships."
+    )
+
+    @field_validator("voters", mode="before")
+    @classmethod
+    def _number_from_text(cls, value: object) -> object:
+        return int(value) if value in ("3", "5") else value
