@@ -47,6 +47,12 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`POLICY_VIOLATION` (44)",
         ),
         L(
+            "partitions of a cluster",
+            "cluster.metadata.topics:CLUSTER_PARTITIONS_MAX",
+            "`POLICY_VIOLATION` (44)",
+        ),
+        L("nodes of a cluster", "cluster.metadata.nodes:NODES_MAX", "a further node does not start"),
+        L(
             "name of a topic",
             "cluster.metadata.topic_names:NAME_CHARACTERS_MAX",
             "`INVALID_TOPIC_EXCEPTION` (17)",

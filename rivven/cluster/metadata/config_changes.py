@@ -6,7 +6,7 @@ Pure. The tables in `config` know names, types and bounds; this module knows wha
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE, BrokerValues
 from rivven.cluster.metadata.commands import (
@@ -16,12 +16,16 @@ from rivven.cluster.metadata.commands import (
     ConfigOperation,
 )
 from rivven.cluster.metadata.topic_settings import KNOWN, canonical, running_config
-from rivven.config.broker_settings import BROKER_SETTINGS, topic_defaults
+from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of, topic_defaults
 from rivven.config.settings import Kind, Setting, SettingError, SettingValue
+from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven.errors import InvalidConfig, InvalidRequest
 
 FIXED_OF_INTERNAL = frozenset({"cleanup.policy"})
 """Settings of the broker's own topics that nobody may change: without compaction groups would be lost."""
+
+TOPIC_SYNONYMS = frozenset(name for setting in TOPIC_SETTINGS for name in synonyms_of(setting))
+"""The broker settings that give topics their defaults."""
 
 
 def parsed_topic_value(name: str, text: str) -> str:
@@ -55,10 +59,11 @@ def altered_broker_configs(
     command: AlterBrokerConfigs,
     broker: BrokerValues,
     topic_configs: Iterable[Mapping[str, str]],
+    nodes: Collection[int],
 ) -> dict[str, str]:
     """The settings of the command's scope after it. They may not contradict any of `topic_configs`."""
     node_id, static = broker.node_id, broker.static
-    if command.scope not in (CLUSTER_SCOPE, str(node_id)):
+    if command.scope not in (CLUSTER_SCOPE, str(node_id), *map(str, nodes)):
         raise InvalidRequest("there is no such broker")
     current = dynamic.get(command.scope, {})
     for change in command.changes:
@@ -66,6 +71,10 @@ def altered_broker_configs(
             continue
         if not _setting(BROKER_SETTINGS, change.name, "broker").mutable:
             raise InvalidConfig(f"{change.name} cannot be changed while the broker runs")
+        if nodes and command.scope != CLUSTER_SCOPE and change.name in TOPIC_SYNONYMS:
+            raise InvalidConfig(
+                f"{change.name} must be the same for all copies: set it for the whole cluster"
+            )
     defaults = {name: text for name, value in static.items() if (text := _text(name, value)) is not None}
     configs = _changed(BROKER_SETTINGS, "broker", current, command.changes, command.replace, defaults)
     _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)

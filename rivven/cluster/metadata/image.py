@@ -10,6 +10,8 @@ from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.family import Family, Image
 from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.placement import Placement
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
@@ -21,7 +23,9 @@ from rivven.types import AclBinding
 
 FAMILIES: tuple[type[Family], ...] = (
     Identifiers,
+    Nodes,
     Topics,
+    Placement,
     BrokerConfigs,
     Credentials,
     Acls,
@@ -43,6 +47,7 @@ class MetadataImage(Image):
         topics, credentials = self.of(Topics), self.of(Credentials)
         self.topics = topics.by_name
         self.topics_by_id = topics.by_id
+        self.nodes = self.of(Nodes)
         self.view = topics.view
         self.broker_configs = self.of(BrokerConfigs).by_scope
         self.scram_verifier = credentials.verifier

@@ -6,7 +6,9 @@ and its text names nothing that the client did not send.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from base64 import b64decode, b64encode
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, ClassVar
 from uuid import UUID
@@ -14,6 +16,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
+from rivven.cluster.metadata.assignment import Assigner, check_replicas, default_factor
 from rivven.cluster.metadata.commands import (
     DEFAULT,
     AlterBrokerConfigs,
@@ -29,7 +32,10 @@ from rivven.cluster.metadata.config_changes import (
     parsed_topic_value,
 )
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.rows import Row, Rules, first_row, pack_rows, unpack_rows
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
+from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
@@ -37,6 +43,9 @@ PARTITIONS_PER_TOPIC_MAX = 10_000
 
 PARTITIONS_TOTAL_MAX = 20_000
 """Most partitions of the node: each costs memory (about 25 KB) and files for as long as it lives."""
+
+CLUSTER_PARTITIONS_MAX = 100_000
+"""Most partitions of a cluster: every node keeps the rows of all in memory."""
 
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""
@@ -51,6 +60,8 @@ class Topic(Struct, frozen=True):
     configs: Mapping[str, str]
     internal: bool
     version: int
+    rows: tuple[Row, ...] = ()
+    """One for each partition in a cluster, and none on a single node."""
 
 
 class TopicsView(Struct, frozen=True):
@@ -90,7 +101,14 @@ class TopicConfigsChanged(Struct, frozen=True):
     configs: Mapping[str, str]
 
 
-TopicEvent = TopicCreated | TopicDeleted | PartitionsAdded | TopicConfigsChanged
+class Placed(Struct, frozen=True):
+    """Rows of a topic by their index, after a change. The rows of new partitions come in order."""
+
+    topic_id: UUID
+    rows: tuple[tuple[int, Row], ...]
+
+
+TopicEvent = TopicCreated | TopicDeleted | PartitionsAdded | TopicConfigsChanged | Placed
 
 
 class BrokerConfigsChanged(Struct, frozen=True):
@@ -146,6 +164,13 @@ class Topics:
             lambda event: {"id": event.topic_id.hex, "configs": dict(event.configs)},
             lambda document: TopicConfigsChanged(UUID(document["id"]), document["configs"]),
         ),
+        EventCodec(
+            Placed,
+            "placed",
+            lambda event: event.topic_id.hex,
+            lambda event: {"id": event.topic_id.hex, "rows": b64encode(pack_rows(event.rows)).decode()},
+            lambda document: Placed(UUID(document["id"]), unpack_rows(b64decode(document["rows"]))),
+        ),
     )
     commands: ClassVar[tuple[type, ...]] = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs)
 
@@ -155,6 +180,9 @@ class Topics:
         self.by_id: dict[UUID, Topic] = {}
         self._topics_view: TopicsView | None = None
         self.partition_count = 0
+        self.replica_counts: Counter[int] = Counter()
+        self.first_counts: Counter[int] = Counter()
+        """Of how many partitions each node is the preferred leader."""
         self._collisions: dict[str, str] = {}
 
     def view(self) -> TopicsView:
@@ -172,7 +200,7 @@ class Topics:
         if isinstance(command, DeleteTopic):
             return _delete_topic(self, command)
         if isinstance(command, CreatePartitions):
-            return _create_partitions(self, command, image.broker.node_id)
+            return _create_partitions(self, command, image)
         dynamic = image.of(BrokerConfigs).by_scope
         defaults = image.broker.topic_defaults(dynamic)
         if isinstance(command, AlterTopicConfigs):
@@ -182,7 +210,7 @@ class Topics:
             raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
         partitions = image.broker.values(dynamic)["num.partitions"]
         assert isinstance(partitions, int)
-        return _create_topic(self, command, image.broker.node_id, partitions, defaults)
+        return _create_topic(self, command, image, partitions, defaults)
 
     def apply(self, event: Any, version: int) -> None:
         self.version = version
@@ -197,6 +225,16 @@ class Topics:
                 del self.by_name[topic.name]
                 del self._collisions[collision_key(topic.name)]
                 self.partition_count -= topic.partitions
+                self._count(topic.rows, -1)
+            case Placed(topic_id, changed):
+                topic = self.by_id[topic_id]
+                rows = list(topic.rows)
+                for index, row in changed:
+                    if index == len(rows) or rows[index].replicas != row.replicas:
+                        self._count(rows[index : index + 1], -1)
+                        self._count((row,), 1)
+                    rows[index : index + 1] = (row,)
+                self._put(replace(topic, rows=tuple(rows), version=self.version))
             case PartitionsAdded(topic_id, partitions):
                 topic = self.by_id[topic_id]
                 self.partition_count += partitions - topic.partitions
@@ -205,16 +243,19 @@ class Topics:
                 topic = self.by_id[topic_id]
                 self._put(replace(topic, configs=configs or NO_CONFIGS, version=self.version))
 
+    def _count(self, rows: Iterable[Row], step: int) -> None:
+        for row in rows:
+            self.first_counts[row.replicas[0]] += step
+            for node in row.replicas:
+                self.replica_counts[node] += step
+
     def _put(self, topic: Topic) -> None:
         self._topics_view = None
         self.by_name[topic.name] = topic
         self.by_id[topic.topic_id] = topic
 
     def events(self) -> Iterator[Any]:
-        return (
-            TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
-            for topic in list(self.by_name.values())
-        )
+        return (event for topic in list(self.by_name.values()) for event in _creation(topic))
 
 
 class BrokerConfigs:
@@ -237,7 +278,9 @@ class BrokerConfigs:
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         topic_configs = (topic.configs for topic in image.of(Topics).by_name.values())
-        configs = altered_broker_configs(self.by_scope, command, image.broker, topic_configs)
+        configs = altered_broker_configs(
+            self.by_scope, command, image.broker, topic_configs, image.of(Nodes).by_id
+        )
         if command.validate_only or configs == self.by_scope.get(command.scope, {}):
             return (), None
         return (BrokerConfigsChanged(command.scope, configs),), None
@@ -253,6 +296,22 @@ class BrokerConfigs:
         return (BrokerConfigsChanged(scope, configs) for scope, configs in self.by_scope.copy().items())
 
 
+def rules_of(image: Image, configs: Mapping[str, str]) -> Rules:
+    """The rules for the rows of a topic with these settings of its own."""
+    config = running_config(configs, image.broker.topic_defaults(image.of(BrokerConfigs).by_scope))
+    nodes, unclean = image.of(Nodes), config.unclean_leader_election_enable
+    return Rules(nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable)
+
+
+def _creation(topic: Topic) -> tuple[Any, ...]:
+    created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
+    return (created, *_placed(topic, 0))
+
+
+def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
+    return (Placed(topic.topic_id, tuple(enumerate(topic.rows[first:], first))),) if topic.rows else ()
+
+
 def _alter_configs(topics: Topics, command: AlterTopicConfigs, defaults: Mapping[str, str]) -> Decided:
     topic = topics.by_name.get(command.name)
     if topic is None:
@@ -266,20 +325,40 @@ def _alter_configs(topics: Topics, command: AlterTopicConfigs, defaults: Mapping
 def _create_topic(
     topics: Topics,
     command: CreateTopic,
-    node_id: int,
+    image: Image,
     default_partitions: int,
     defaults: Mapping[str, str],
 ) -> Decided:
     """See `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
     _check_name(topics, command)
     configs = _own_configs(command.configs, defaults)
-    partitions = _partition_count(command, node_id, default_partitions)
-    _check_room(topics, partitions, partitions)
-    topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0)
-    if command.validate_only:
-        return (), topic
-    event = TopicCreated(command.name, command.topic_id, partitions, configs, command.internal)
-    return (event,), topic
+    partitions = _partition_count(command, image, default_partitions)
+    _check_room(image, partitions, partitions)
+    assigned = [replicas for _, replicas in sorted(command.assignments)]
+    rows = _new_rows(image, configs, partitions, command.replication_factor, assigned)
+    topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0, rows)
+    return (() if command.validate_only else _creation(topic)), topic
+
+
+def _new_rows(
+    image: Image, configs: Mapping[str, str], count: int, factor: int, assigned: Sequence[tuple[int, ...]]
+) -> tuple[Row, ...]:
+    nodes, topics = image.of(Nodes), image.of(Topics)
+    if not nodes.by_id:
+        return ()
+    if factor == DEFAULT:
+        factor = len(assigned[0]) if assigned else default_factor(nodes)
+    if any(len(replicas) != factor for replicas in assigned):
+        raise RivvenError(
+            f"every partition of this topic needs {factor} replicas", ErrorCode.INVALID_REPLICA_ASSIGNMENT
+        )
+    assigned = assigned or Assigner(nodes, topics.replica_counts, topics.first_counts).for_topic(
+        count, factor
+    )
+    check_node_room(topics, Counter(node for replicas in assigned for node in replicas))
+    rules = rules_of(image, configs)
+    rows = {replicas: first_row(replicas, rules) for replicas in set(assigned)}
+    return tuple(rows[replicas] for replicas in assigned)
 
 
 def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
@@ -291,7 +370,7 @@ def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
     return (TopicDeleted(topic.topic_id),), topic
 
 
-def _create_partitions(topics: Topics, command: CreatePartitions, node_id: int) -> Decided:
+def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) -> Decided:
     topic = topics.by_name.get(command.name)
     if topic is None:
         raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -311,13 +390,14 @@ def _create_partitions(topics: Topics, command: CreatePartitions, node_id: int) 
                 f"{len(command.assignments)} assignments for {added} new partitions",
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             )
-        for replicas in command.assignments:
-            _check_replicas(replicas, node_id)
-    _check_room(topics, added, command.count)
-    grown = Topic(topic.name, topic.topic_id, command.count, topic.configs, topic.internal, 0)
+        _check_replicas(image, command.assignments)
+    _check_room(image, added, command.count)
+    factor = len(topic.rows[0].target) if topic.rows else 1
+    rows = _new_rows(image, topic.configs, added, factor, command.assignments or ())
+    grown = replace(topic, partitions=command.count, version=0, rows=topic.rows + rows)
     if command.validate_only:
         return (), grown
-    return (PartitionsAdded(topic.topic_id, command.count),), grown
+    return (PartitionsAdded(topic.topic_id, command.count), *_placed(grown, topic.partitions)), grown
 
 
 def _check_name(topics: Topics, command: CreateTopic) -> None:
@@ -351,19 +431,19 @@ def _own_configs(configs: Sequence[tuple[str, str | None]], defaults: Mapping[st
     return checked_topic_configs(own, defaults)
 
 
-def _partition_count(command: CreateTopic, node_id: int, default_partitions: int) -> int:
+def _partition_count(command: CreateTopic, image: Image, default_partitions: int) -> int:
     """The number of partitions, from the count or the manual assignments."""
     if command.assignments:
         if command.partitions != DEFAULT or command.replication_factor != DEFAULT:
             raise InvalidRequest("a count or replication factor and manual assignments exclude each other")
-        return _assigned_count(command.assignments, node_id)
+        return _assigned_count(command.assignments, image)
     if command.replication_factor != DEFAULT:
         if command.replication_factor <= 0:
             raise RivvenError(
                 "the replication factor must be positive, or -1 for the default",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
             )
-        if command.replication_factor > 1:
+        if command.replication_factor > 1 and not image.of(Nodes).by_id:
             raise RivvenError(
                 f"replication factor {command.replication_factor} is larger than the number of brokers, 1",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
@@ -377,32 +457,44 @@ def _partition_count(command: CreateTopic, node_id: int, default_partitions: int
     return command.partitions
 
 
-def _assigned_count(assignments: tuple[tuple[int, tuple[int, ...]], ...], node_id: int) -> int:
+def _assigned_count(assignments: tuple[tuple[int, tuple[int, ...]], ...], image: Image) -> int:
     indexes = [index for index, _ in assignments]
     if sorted(indexes) != list(range(len(indexes))):
         raise RivvenError(
             "assigned partitions must be numbered from 0 without gaps or repetitions",
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
         )
-    for _, replicas in assignments:
-        _check_replicas(replicas, node_id)
+    _check_replicas(image, (replicas for _, replicas in assignments))
     return len(assignments)
 
 
-def _check_replicas(replicas: tuple[int, ...], node_id: int) -> None:
-    if replicas != (node_id,):
+def _check_replicas(image: Image, assignments: Iterable[tuple[int, ...]]) -> None:
+    nodes, node_id = image.of(Nodes), image.broker.node_id
+    if nodes.by_id:
+        check_replicas(nodes, assignments)
+    elif any(replicas != (node_id,) for replicas in assignments):
         raise RivvenError(
             f"every partition is assigned to exactly one broker, {node_id}",
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
         )
 
 
-def _check_room(topics: Topics, added: int, total: int) -> None:
+def _check_room(image: Image, added: int, total: int) -> None:
     if total > PARTITIONS_PER_TOPIC_MAX:
         raise RivvenError(
             f"a topic may have at most {PARTITIONS_PER_TOPIC_MAX} partitions", ErrorCode.INVALID_PARTITIONS
         )
-    if topics.partition_count + added > PARTITIONS_TOTAL_MAX:
-        raise RivvenError(
-            f"this broker holds at most {PARTITIONS_TOTAL_MAX} partitions", ErrorCode.POLICY_VIOLATION
-        )
+    who, most = (
+        ("cluster", CLUSTER_PARTITIONS_MAX) if image.of(Nodes).by_id else ("broker", PARTITIONS_TOTAL_MAX)
+    )
+    if image.of(Topics).partition_count + added > most:
+        raise RivvenError(f"this {who} holds at most {most} partitions", ErrorCode.POLICY_VIOLATION)
+
+
+def check_node_room(topics: Topics, added: Mapping[int, int]) -> None:
+    """Raises POLICY_VIOLATION if a node cannot take that many more replicas."""
+    for node, count in added.items():
+        if topics.replica_counts[node] + count > PARTITIONS_TOTAL_MAX:
+            raise RivvenError(
+                f"broker {node} holds at most {PARTITIONS_TOTAL_MAX} partitions", ErrorCode.POLICY_VIOLATION
+            )

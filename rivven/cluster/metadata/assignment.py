@@ -1,0 +1,82 @@
+"""Chooses and checks the nodes of replicas: different racks first, then the nodes that have the fewest."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from rivven.cluster.metadata.nodes import Node, Nodes
+from rivven.errors import ErrorCode, RivvenError
+
+DEFAULT_COPIES = 3
+
+
+def default_factor(nodes: Nodes) -> int:
+    """Two nodes get one copy, because with two copies either node would stop all writing."""
+    return (
+        DEFAULT_COPIES if sum(bool(node.software) for node in nodes.by_id.values()) >= DEFAULT_COPIES else 1
+    )
+
+
+class Assigner:
+    """Remembers its own choices, so that the partitions of one command are spread too."""
+
+    def __init__(self, nodes: Nodes, replica_counts: Mapping[int, int], first_counts: Mapping[int, int]):
+        self._nodes = nodes.by_id
+        self._hosts = nodes.hosts
+        self._replicas = Counter(replica_counts)
+        self._firsts = Counter(first_counts)
+
+    def for_topic(self, partitions: int, factor: int) -> list[tuple[int, ...]]:
+        """The replicas of new partitions. Each node leads in turn, beginning with those that lead least."""
+        hosts = self._hosts
+        if factor > len(hosts):  # A node that is drained for maintenance must not prevent new topics.
+            hosts = [node for node in self._nodes.values() if node.software]
+        if factor > len(hosts):
+            raise RivvenError(
+                f"replication factor {factor} is larger than the number of brokers, {len(hosts)}",
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+            )
+        leaders = [node.node_id for node in hosts if node.alive] or [node.node_id for node in hosts]
+        leaders.sort(key=lambda node: (self._firsts[node], self._replicas[node]))
+        # Beyond a few rounds the pattern repeats, which bounds the work for thousands of partitions.
+        firsts = (leaders * 4)[:partitions]
+        of_topic = Counter(firsts)
+        pattern = [self._filled((first,), factor, hosts, of_topic) for first in firsts]
+        return [pattern[index % len(pattern)] for index in range(partitions)]
+
+    def filled(self, kept: tuple[int, ...], factor: int) -> tuple[int, ...]:
+        """Add live nodes to `kept` until there are `factor`, or none is left."""
+        return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
+
+    def _filled(
+        self, chosen: tuple[int, ...], factor: int, hosts: Sequence[Node], of_topic: Counter[int]
+    ) -> tuple[int, ...]:
+        while len(chosen) < factor and (others := [node for node in hosts if node.node_id not in chosen]):
+            racks = [rack for node in chosen if (rack := self._nodes[node].rack) is not None]
+            *_, best = min(
+                (
+                    not node.alive,
+                    racks.count(node.rack or ""),
+                    of_topic[node.node_id],
+                    self._replicas[node.node_id],
+                    node.node_id,
+                )
+                for node in others
+            )
+            of_topic[best] += 1
+            self._replicas[best] += 1
+            chosen += (best,)
+        return chosen
+
+
+def check_replicas(nodes: Nodes, assignments: Iterable[tuple[int, ...]]) -> None:
+    """Raises INVALID_REPLICA_ASSIGNMENT for replicas that somebody chose by hand."""
+    for replicas in set(assignments):
+        if not replicas or len(set(replicas)) != len(replicas):
+            problem = "a partition needs at least one replica, and each on another broker"
+        elif unknown := [key for key in replicas if key not in nodes.by_id or not nodes.by_id[key].software]:
+            problem = f"there is no broker {unknown[0]}"
+        else:
+            continue
+        raise RivvenError(problem, ErrorCode.INVALID_REPLICA_ASSIGNMENT)

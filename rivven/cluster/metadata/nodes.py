@@ -1,0 +1,222 @@
+"""The family of nodes: who belongs to the cluster, under which key, and who is alive.
+
+It is empty on a single node. Commands that also change partitions are in `placement`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from msgspec import Struct, convert, to_builtins
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+
+NODES_MAX = 100
+"""Every node has connections to every other, and sends heartbeats to all voters."""
+
+LEVELS = (1, 1)
+"""The oldest and the newest level of the cluster that this version works in. A new kind of event or call
+raises the second, and is used only after `UpgradeCluster`."""
+
+
+class Node(Struct, frozen=True, omit_defaults=True):
+    """One node. Until its first registration, only the first five fields say anything."""
+
+    node_id: int
+    member: int
+    """Its id in Raft, which is never reused. It is 0 while the node waits for approval or for a new disk."""
+    fingerprint: str
+    """The key that it must show. It is empty while any key may take the place of a replaced node."""
+    address: str
+    """Its listener for peers."""
+    draining: bool = False
+    epoch: int = 0
+    """Rises with each registration. It is 0 before the first one of this member."""
+    alive: bool = False
+    endpoints: dict[str, tuple[str, int]] = {}
+    """The host and port that clients are told, by the name of the listener."""
+    admin: str = ""
+    rack: str | None = None
+    software: str = ""
+    levels: tuple[int, int] = (1, 1)
+    defaults: dict[str, str] = {}
+    """The topic defaults of its file that differ from the built-in ones."""
+
+
+def node_of(member: int) -> int:
+    """The node id within a member id."""
+    return member & 0xFFFF_FFFF
+
+
+def member_of(node_id: int, incarnation: int) -> int:
+    return incarnation << 32 | node_id
+
+
+class NodeChanged(Struct, frozen=True):
+    """A node as it is after a change."""
+
+    node: Node
+
+
+class NodeRemoved(Struct, frozen=True):
+    """A node has left for good."""
+
+    node_id: int
+
+
+class ClusterChanged(Struct, frozen=True):
+    """`counter` is the highest number that was given out as a node epoch or an incarnation."""
+
+    level: int
+    counter: int
+
+
+NodeEvent = NodeChanged | NodeRemoved | ClusterChanged
+
+
+class EnrolNode(Struct, frozen=True):
+    """A node without a place asks for one. Reply: the `Node`, whose member is 0 while it needs approval."""
+
+    node_id: int
+    fingerprint: str
+    address: str
+    levels: tuple[int, int]
+    approved: bool
+
+
+class AdmitNode(Struct, frozen=True):
+    """Approve a node that waits with this key. Reply: the `Node`."""
+
+    node_id: int
+    fingerprint: str
+
+
+class UpgradeCluster(Struct, frozen=True):
+    """Raise the level, by default to the newest that all nodes know. Reply: the level."""
+
+    level: int | None = None
+    validate_only: bool = False
+
+
+class Nodes:
+    """`by_id` and the sets are replaced, never changed, so that a reader may keep them over a pause."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            NodeChanged,
+            "node",
+            lambda event: str(event.node.node_id),
+            lambda event: to_builtins(event.node),
+            lambda document: NodeChanged(convert(document, Node)),
+        ),
+        EventCodec(
+            NodeRemoved,
+            "node-removed",
+            lambda event: str(event.node_id),
+            to_builtins,
+            lambda document: convert(document, NodeRemoved),
+        ),
+        EventCodec(
+            ClusterChanged,
+            "cluster-level",
+            lambda event: str(event.level),
+            to_builtins,
+            lambda document: convert(document, ClusterChanged),
+        ),
+    )
+    commands: ClassVar[tuple[type, ...]] = (EnrolNode, AdmitNode, UpgradeCluster)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_id: dict[int, Node] = {}
+        self.alive: frozenset[int] = frozenset()
+        self.draining: frozenset[int] = frozenset()
+        self.level = 1
+        self.counter = 0
+
+    @property
+    def hosts(self) -> list[Node]:
+        """The nodes that may be given replicas: they have registered once, though they may be down now."""
+        return [node for node in self.by_id.values() if node.software and not node.draining]
+
+    def known(self, node_id: int) -> Node:
+        if node_id not in self.by_id:
+            raise RivvenError(f"there is no node {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED)
+        return self.by_id[node_id]
+
+    def check_levels(self, node_id: int, levels: tuple[int, int]) -> None:
+        if not levels[0] <= self.level <= levels[1]:
+            raise RivvenError(
+                f"the cluster is at level {self.level}, and the version of node {node_id} knows levels"
+                f" {levels[0]} to {levels[1]}",
+                ErrorCode.UNSUPPORTED_VERSION,
+            )
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, EnrolNode):
+            return self._enrol(command)
+        if isinstance(command, UpgradeCluster):
+            return self._upgrade(command)
+        node = self.known(command.node_id)
+        if not node.fingerprint or node.fingerprint != command.fingerprint:
+            raise InvalidRequest(f"node {node.node_id} does not wait with that key")
+        return self._admitted(node)
+
+    def _enrol(self, command: EnrolNode) -> Decided:
+        node_id = command.node_id
+        self.check_levels(node_id, command.levels)
+        old = self.by_id.get(node_id)
+        if old is None and len(self.by_id) >= NODES_MAX:
+            raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)
+        if old is not None and old.member and (old.epoch or old.fingerprint != command.fingerprint):
+            raise RivvenError(
+                f"node {node_id} is a member already, with another data directory",
+                ErrorCode.DUPLICATE_BROKER_REGISTRATION,
+            )
+        node = replace(
+            old or Node(node_id, 0, "", ""),
+            fingerprint=command.fingerprint,
+            address=command.address,
+            levels=command.levels,
+        )
+        if command.approved and not node.member:
+            return self._admitted(node)
+        return (() if node == old else (NodeChanged(node),)), node
+
+    def _admitted(self, node: Node) -> Decided:
+        if node.member:
+            return (), node
+        node = replace(node, member=member_of(node.node_id, self.counter + 1))
+        return (NodeChanged(node),), node
+
+    def _upgrade(self, command: UpgradeCluster) -> Decided:
+        members = [node for node in self.by_id.values() if node.member]
+        newest = min((node.levels[1] for node in members), default=self.level)
+        level = newest if command.level is None else command.level
+        if level < self.level:
+            raise RivvenError("the level of a cluster is never lowered", ErrorCode.INVALID_UPDATE_VERSION)
+        if level > newest:
+            raise RivvenError(f"not all nodes know level {level}", ErrorCode.INVALID_UPDATE_VERSION)
+        unchanged = command.validate_only or level == self.level
+        return (() if unchanged else (ClusterChanged(level, self.counter),)), level
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case ClusterChanged(level, counter):
+                self.level, self.counter = level, counter
+            case NodeChanged(node):
+                self.by_id = dict(sorted({**self.by_id, node.node_id: node}.items()))
+                self.counter = max(self.counter, node.epoch, node.member >> 32)
+            case NodeRemoved(node_id):
+                self.by_id = {key: node for key, node in self.by_id.items() if key != node_id}
+        self.alive = frozenset(key for key, node in self.by_id.items() if node.alive)
+        self.draining = frozenset(key for key, node in self.by_id.items() if node.draining)
+
+    def events(self) -> Iterator[Any]:
+        if not self.by_id:
+            return iter(())
+        return iter([ClusterChanged(self.level, self.counter), *map(NodeChanged, self.by_id.values())])

@@ -1,0 +1,361 @@
+"""The controller's decisions: what becomes of partitions when nodes come and go, or somebody moves them.
+
+This family has no state. Its events belong to `Nodes` and `Topics`, and the rules for one row are in `rows`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Any, ClassVar
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata import rows
+from rivven.cluster.metadata.assignment import check_replicas
+from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.nodes import Node, NodeChanged, NodeRemoved, Nodes
+from rivven.cluster.metadata.rows import NO_LEADER, Row, Rules, without
+from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
+from rivven.config.broker_settings import synonyms_of
+from rivven.config.topic_settings import TOPIC_DEFAULTS
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
+
+PartitionId = tuple[UUID, int]
+
+
+class RegisterNode(Struct, frozen=True):
+    """A member begins to serve. `clean` says that it lost no unsynced records. Reply: its node epoch."""
+
+    node: Node
+    clean: bool
+
+
+class FenceNode(Struct, frozen=True):
+    """The registration with this epoch has ended, by silence or by a planned stop. Reply: None."""
+
+    node_id: int
+    epoch: int
+
+
+class DrainNode(Struct, frozen=True):
+    """Move leaderships and then replicas off a node, or stop doing so. Reply: None."""
+
+    node_id: int
+    draining: bool = True
+
+
+class ReplaceNode(Struct, frozen=True):
+    """A node that is down has lost its disk, and the next one with its id takes its place. Reply: None.
+
+    It needs `force` if it has the only synced copy of a partition, which is then offline.
+    """
+
+    node_id: int
+    force: bool = False
+
+
+class RemoveNode(Struct, frozen=True):
+    """Take a node out of the cluster. Reply: None.
+
+    It needs `force` if it still has replicas. Their partitions then have one copy less.
+    """
+
+    node_id: int
+    force: bool = False
+
+
+class SyncedChange(Struct, frozen=True):
+    """A leader's request for one row. `joining` has the node epoch in which each replica caught up."""
+
+    partition: PartitionId
+    partition_epoch: int
+    joining: tuple[tuple[int, int], ...] = ()
+    leaving: tuple[int, ...] = ()
+
+
+class AlterSynced(Struct, frozen=True):
+    """Change synced sets. Reply: None. Afterwards each row is newer than the request, whatever it got."""
+
+    node_id: int
+    changes: tuple[SyncedChange, ...]
+
+
+class FailReplicas(Struct, frozen=True):
+    """A node cannot serve its copies of these partitions. Reply: None, or STALE_BROKER_EPOCH."""
+
+    node_id: int
+    epoch: int
+    partitions: tuple[PartitionId, ...]
+
+
+class ElectLeaders(Struct, frozen=True):
+    """Elect the first replicas, or any for partitions without a leader. Reply: an error or None for each."""
+
+    partitions: tuple[PartitionId, ...]
+    unclean: bool = False
+
+
+class Reassign(Struct, frozen=True):
+    """Move partitions to other replicas; None cancels a move. Reply: an error or None for each."""
+
+    targets: tuple[tuple[PartitionId, tuple[int, ...] | None], ...]
+
+
+class SettleRows(Struct, frozen=True):
+    """Look at all rows again, because settings have changed. Reply: None."""
+
+
+class Placement:
+    """A family of commands only."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = ()
+    commands: ClassVar[tuple[type, ...]] = (
+        RegisterNode,
+        FenceNode,
+        DrainNode,
+        ReplaceNode,
+        RemoveNode,
+        AlterSynced,
+        FailReplicas,
+        ElectLeaders,
+        Reassign,
+        SettleRows,
+    )
+
+    def __init__(self) -> None:
+        self.version = 0
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        draft = _Draft(image)
+        reply = _DECISIONS[type(command)](draft, command)
+        return draft.events(), reply
+
+    def apply(self, event: Any, version: int) -> None:
+        raise TypeError("this family has no events")
+
+    def events(self) -> Iterator[Any]:
+        return iter(())
+
+
+class _Draft:
+    """The changes of one command, on top of the image. A command changes its node before any row."""
+
+    def __init__(self, image: Image) -> None:
+        self.image = image
+        self.nodes = image.of(Nodes)
+        self.topics = image.of(Topics)
+        self.node_event: NodeChanged | NodeRemoved | None = None
+        self._alive, self._draining = self.nodes.alive, self.nodes.draining
+        self._rows: dict[UUID, dict[int, Row]] = {}
+        self._rules: dict[int, Rules] = {}
+
+    def put_node(self, node: Node) -> None:
+        own = {node.node_id}
+        self.node_event = NodeChanged(node)
+        self._alive = self._alive | own if node.alive else self._alive - own
+        self._draining = self._draining | own if node.draining else self._draining - own
+
+    def change(self, partition: PartitionId, decide: Callable[[Row, Rules], Row]) -> RivvenError | None:
+        """Change one row, or return why not."""
+        topic_id, index = partition
+        topic = self.topics.by_id.get(topic_id)
+        if topic is None or not 0 <= index < len(topic.rows):
+            return UnknownTopicOrPartition("there is no such partition")
+        row = self._rows.get(topic_id, {}).get(index) or topic.rows[index]
+        try:
+            new = decide(row, self._rules_of(topic.configs))
+        except RivvenError as error:
+            return error.with_traceback(None)
+        if new is not row:
+            self._rows.setdefault(topic_id, {})[index] = new
+        return None
+
+    def change_all(self, node_id: int | None, decide: Callable[[Row, Rules], Row]) -> None:
+        """Change the rows that name a node, or all. Most rows are equal to others, and are decided once."""
+        decided: dict[tuple[Row, Rules], Row] = {}
+        for topic in self.topics.by_id.values():
+            rules = self._rules_of(topic.configs)
+            for index, row in enumerate(topic.rows):
+                if node_id is None or node_id in row.replicas:
+                    new = decided.get((row, rules)) or decided.setdefault((row, rules), decide(row, rules))
+                    if new != row:
+                        self._rows.setdefault(topic.topic_id, {})[index] = new
+
+    def names_where(self, condition: Callable[[Row], bool]) -> str:
+        """The partitions that meet a condition, for a message."""
+        names = [
+            f"{topic.name}-{index}"
+            for topic in self.topics.by_id.values()
+            for index, row in enumerate(topic.rows)
+            if condition(row)
+        ]
+        return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+
+    def events(self) -> tuple[Any, ...]:
+        placed = tuple(Placed(topic_id, tuple(changed.items())) for topic_id, changed in self._rows.items())
+        return placed if self.node_event is None else (self.node_event, *placed)
+
+    def _rules_of(self, configs: Mapping[str, str]) -> Rules:
+        if id(configs) not in self._rules:
+            rules = rules_of(self.image, configs)
+            self._rules[id(configs)] = replace(rules, alive=self._alive, draining=self._draining)
+        return self._rules[id(configs)]
+
+
+def _register(draft: _Draft, command: RegisterNode) -> int:
+    node, nodes = command.node, draft.nodes
+    old = nodes.known(node.node_id)
+    if (old.member, old.fingerprint) != (node.member, node.fingerprint):
+        raise RivvenError(f"node {node.node_id} was replaced", ErrorCode.DUPLICATE_BROKER_REGISTRATION)
+    nodes.check_levels(node.node_id, node.levels)
+    others = (nodes.by_id[other] for other in sorted(nodes.alive - {node.node_id}))
+    _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
+    draft.put_node(replace(node, epoch=nodes.counter + 1, alive=True, draining=old.draining))
+    draft.change_all(
+        node.node_id, lambda row, rules: rows.restarted(row, node.node_id, rules, clean=command.clean)
+    )
+    return nodes.counter + 1
+
+
+def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, str]) -> None:
+    """Copies of one partition must not run with different settings. A dynamic default hides the files'."""
+    for other in others:
+        for name in sorted((node.defaults.keys() | other.defaults.keys()) & TOPIC_DEFAULTS.keys()):
+            own, theirs = (side.defaults.get(name, TOPIC_DEFAULTS[name]) for side in (node, other))
+            key, *_ = (*synonyms_of(name), name)
+            if own != theirs and key not in dynamic:
+                raise InvalidConfig(
+                    f"{key} is {own} on node {node.node_id} and {theirs} on node {other.node_id}"
+                )
+
+
+def _fence(draft: _Draft, command: FenceNode) -> None:
+    node = draft.nodes.by_id.get(command.node_id)
+    if node is not None and node.alive and node.epoch == command.epoch:
+        draft.put_node(replace(node, alive=False))
+        draft.change_all(node.node_id, rows.settled)
+
+
+def _drain(draft: _Draft, command: DrainNode) -> None:
+    node = draft.nodes.known(command.node_id)
+    if node.draining != command.draining:
+        draft.put_node(replace(node, draining=command.draining))
+        draft.change_all(node.node_id, rows.settled)
+
+
+def _replace(draft: _Draft, command: ReplaceNode) -> None:
+    node_id = command.node_id
+    node = draft.nodes.known(node_id)
+    if node.alive:
+        raise InvalidRequest(f"node {node_id} is running; stop it first")
+    if not command.force and (names := draft.names_where(lambda row: row.synced == (node_id,))):
+        raise InvalidRequest(f"node {node_id} has the only synced copy of {names}; force gives that up")
+    draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
+    draft.change_all(node_id, lambda row, rules: rows.lost(row, node_id, rules))
+
+
+def _remove(draft: _Draft, command: RemoveNode) -> None:
+    node_id = command.node_id
+    node = draft.nodes.known(node_id)
+    others = sorted(draft.nodes.alive - {node_id})
+    if not others:
+        raise InvalidRequest(f"node {node_id} is the last one that runs")
+    if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
+        raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
+
+    def removed(row: Row, rules: Rules) -> Row:
+        # A partition without any copy gets an empty one, which only an unclean election makes its leader.
+        replicas = without(row.replicas, (node_id,)) or (others[0],)
+        adding = row.adding if without(replicas, row.adding) else ()
+        removing = row.removing if node_id in row.removing else ()
+        return rows.settled(rows.changed(row, replicas=replicas, adding=adding, removing=removing), rules)
+
+    draft.put_node(replace(node, alive=False))
+    draft.node_event = NodeRemoved(node_id)
+    draft.change_all(node_id, removed)
+
+
+def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
+    lives = {(node.node_id, node.epoch) for node in draft.nodes.by_id.values() if node.alive}
+
+    def alter(change: SyncedChange, row: Row, rules: Rules) -> Row:
+        if (row.leader, row.partition_epoch) != (command.node_id, change.partition_epoch):
+            return row
+        joining = [node for node, epoch in change.joining if (node, epoch) in lives]
+        return rows.altered(row, joining, change.leaving, rules)
+
+    for change in command.changes:
+        draft.change(change.partition, partial(alter, change))
+
+
+def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
+    node_id = command.node_id
+    if draft.nodes.known(node_id).epoch != command.epoch:
+        raise RivvenError("the node has registered again", ErrorCode.STALE_BROKER_EPOCH)
+    for partition in command.partitions:
+        draft.change(
+            partition, lambda row, rules: rows.failed(row, node_id, rules) if node_id in row.replicas else row
+        )
+
+
+def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
+    elect = _elect_any if command.unclean else _elect_preferred
+    return [draft.change(partition, elect) for partition in command.partitions]
+
+
+def _elect_preferred(row: Row, rules: Rules) -> Row:
+    first = row.replicas[0]
+    if row.leader == first:
+        raise RivvenError("the preferred replica leads", ErrorCode.ELECTION_NOT_NEEDED)
+    if first not in row.in_sync(rules.alive - rules.draining):
+        raise RivvenError(
+            "the preferred replica is not in sync, or is being drained",
+            ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
+        )
+    return rows.changed(row, leader=first)
+
+
+def _elect_any(row: Row, rules: Rules) -> Row:
+    if row.leader != NO_LEADER:
+        raise RivvenError("the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
+    elected = rows.elected_uncleanly(row, rules)
+    if elected is row:
+        raise RivvenError("no replica is alive", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
+    return rows.settled(elected, rules)
+
+
+def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
+    added: Counter[int] = Counter()
+
+    def reassign(target: tuple[int, ...] | None, row: Row, rules: Rules) -> Row:
+        nonlocal added
+        if target is None:
+            if not row.moving:
+                raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
+            target = without(row.replicas, row.adding)
+        check_replicas(draft.nodes, [target])
+        more = added + Counter(without(target, row.replicas))
+        check_node_room(draft.topics, more)
+        added = more
+        return rows.reassigned(row, target, rules)
+
+    return [draft.change(partition, partial(reassign, target)) for partition, target in command.targets]
+
+
+_DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
+    RegisterNode: _register,
+    FenceNode: _fence,
+    DrainNode: _drain,
+    ReplaceNode: _replace,
+    RemoveNode: _remove,
+    AlterSynced: _alter_synced,
+    FailReplicas: _fail_replicas,
+    ElectLeaders: _elect,
+    Reassign: _reassign,
+    SettleRows: lambda draft, _command: draft.change_all(None, rows.settled),
+}

@@ -1,0 +1,214 @@
+"""A partition's row: where its replicas are, which of them are synced, and which one leads.
+
+Every member of the *synced set* has every committed record, so only a member may lead. The set shrinks below
+`min.insync.replicas` only when a copy is lost. Each function returns the next row, or the same object if
+nothing changes. Rows are stored packed and big-endian::
+
+    index i32 | leader i32 | leader epoch i32 | partition epoch i32 | unclean epoch i32 | replicas u8
+    then for each replica: node id i32 | state u8 (1 synced, 2 adding, 4 removing, 8 failed)
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+NO_LEADER = -1
+
+_HEAD = struct.Struct(">iiiiiB")
+_REPLICA = struct.Struct(">iB")
+
+
+class Row(Struct, frozen=True, gc=False):
+    """`replicas` are in order of preference, and the other tuples keep that order."""
+
+    replicas: tuple[int, ...]
+    synced: tuple[int, ...]
+    leader: int
+    leader_epoch: int = 0
+    partition_epoch: int = 0
+    """Rises with every change of the row."""
+    unclean_epoch: int = -1
+    """The newest leader epoch that may have begun without some committed records."""
+    adding: tuple[int, ...] = ()
+    removing: tuple[int, ...] = ()
+    failed: tuple[int, ...] = ()
+    """Replicas that reported a damaged copy, and have neither restarted nor caught up since."""
+
+    @property
+    def moving(self) -> bool:
+        return bool(self.adding or self.removing)
+
+    @property
+    def target(self) -> tuple[int, ...]:
+        """The replicas once a reassignment has ended."""
+        return without(self.replicas, self.removing)
+
+    def floor(self, min_insync: int) -> int:
+        """`min.insync.replicas` as it applies here. Replicas that are still being added do not raise it."""
+        return min(min_insync, len(self.replicas) - len(self.adding))
+
+    def in_sync(self, alive: Collection[int]) -> tuple[int, ...]:
+        """Kafka's ISR. The rest of the synced set are its eligible leader replicas."""
+        return tuple(node for node in self.synced if node in alive and node not in self.failed)
+
+
+class Rules(Struct, frozen=True):
+    """What the decisions about the rows of one topic depend on."""
+
+    alive: frozenset[int]
+    draining: frozenset[int]
+    min_insync: int
+    unclean: bool
+    durable: bool
+
+
+def without(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
+    return tuple(node for node in nodes if node not in others)
+
+
+def changed(row: Row, **fields: Any) -> Row:
+    """The next version of a row. Naming a leader, even the same one, begins a new leader epoch."""
+    if "leader" in fields:
+        fields["leader_epoch"] = row.leader_epoch + 1
+    replicas = fields.get("replicas", row.replicas)
+    for name in ("synced", "adding", "removing", "failed"):
+        if members := fields.get(name, getattr(row, name)):
+            fields[name] = tuple(node for node in replicas if node in members)
+    return replace(row, partition_epoch=row.partition_epoch + 1, **fields)
+
+
+def first_row(replicas: tuple[int, ...], rules: Rules) -> Row:
+    """All replicas of a new partition have all of its records."""
+    row = settled(Row(replicas, replicas, replicas[0]), rules)
+    return replace(row, leader_epoch=0, partition_epoch=0) if row.partition_epoch else row
+
+
+def settled(row: Row, rules: Rules) -> Row:
+    """Drop dead members where enough stay, end a reassignment that is complete, and elect a leader."""
+    if row.moving:
+        row = _ended_if_complete(row, rules)
+    serving = row.in_sync(rules.alive)
+    if serving and len(serving) < len(row.synced):
+        row = _shrunk(row, without(row.synced, serving), rules)
+    candidates = without(serving, rules.draining) or serving
+    if row.leader in candidates:
+        return row
+    if candidates:
+        return changed(row, leader=candidates[0])
+    if row.leader != NO_LEADER:
+        row = changed(row, leader=NO_LEADER)
+    return elected_uncleanly(row, rules) if rules.unclean else row
+
+
+def elected_uncleanly(row: Row, rules: Rules) -> Row:
+    """Let the first live replica lead with whatever it has."""
+    for node in without(row.replicas, row.failed):
+        if node in rules.alive:
+            return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1)
+    return row
+
+
+def altered(row: Row, joining: Collection[int], leaving: Collection[int], rules: Rules) -> Row:
+    """Grant as much of a leader's request as is safe. The partition epoch rises in any case, which tells the
+    leader that no copy of its request can take effect later."""
+    row = changed(row, synced=(*row.synced, *joining), failed=without(row.failed, joining))
+    # The dead leave first, or a slow replica would leave in their place.
+    row = settled(row, rules)
+    return _shrunk(row, without(leaving, (row.leader,)), rules)
+
+
+def restarted(row: Row, node: int, rules: Rules, *, clean: bool) -> Row:
+    """A node has registered. Whatever it led before, it does not go on in the same leader epoch."""
+    row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
+    if node in row.failed:
+        row = changed(row, failed=without(row.failed, (node,)))
+    if not clean and not rules.durable and node in row.synced:
+        # With relaxed flushing, the crash may have taken committed records from this copy.
+        if others := without(row.synced, (node,)):
+            row = changed(row, synced=others)
+        else:
+            row = changed(row, unclean_epoch=row.leader_epoch + 1)
+    return settled(row, rules)
+
+
+def failed(row: Row, node: int, rules: Rules) -> Row:
+    """A copy is damaged. The last one keeps its place, because an operator may repair it. The new leader
+    epoch makes the leader forget how much that copy had."""
+    synced = without(row.synced, (node,)) or row.synced
+    return settled(changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules)
+
+
+def lost(row: Row, node: int, rules: Rules) -> Row:
+    """A node's disk is gone, so it leaves even the last place."""
+    return settled(changed(row, synced=without(row.synced, (node,))), rules)
+
+
+def reassigned(row: Row, target: tuple[int, ...], rules: Rules) -> Row:
+    """Begin to move to other replicas. The old ones stay until the new ones are synced."""
+    original = without(row.replicas, row.adding)
+    # A replica of an earlier reassignment that is already synced may be needed, so it leaves like an old one.
+    removing = tuple(node for node in without(row.replicas, target) if node in original or node in row.synced)
+    replicas = target + removing
+    if (replicas, removing) == (row.replicas, row.removing):
+        return row
+    epoch = {"leader": row.leader} if without(row.replicas, replicas) else {}
+    adding = without(replicas, original)
+    return settled(changed(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules)
+
+
+def _ended_if_complete(row: Row, rules: Rules) -> Row:
+    target = row.target
+    staying = without(row.in_sync(rules.alive), row.removing)
+    before = len(without(row.synced, row.adding))
+    if without(row.adding, row.synced + row.removing):
+        return row
+    if len(staying) < min(len(target), max(rules.min_insync, before)):
+        return row
+    if not row.removing:
+        return changed(row, adding=())
+    leader = row.leader if row.leader in staying else staying[0]
+    return changed(row, replicas=target, adding=(), removing=(), leader=leader)
+
+
+def _shrunk(row: Row, leaving: Collection[int], rules: Rules) -> Row:
+    spare = max(0, len(row.synced) - row.floor(rules.min_insync))
+    gone = [node for node in row.synced if node in leaving][:spare]
+    return changed(row, synced=without(row.synced, gone)) if gone else row
+
+
+def pack_rows(rows: Iterable[tuple[int, Row]]) -> bytes:
+    parts = []
+    for index, row in rows:
+        epochs = (row.leader_epoch, row.partition_epoch, row.unclean_epoch)
+        parts.append(_HEAD.pack(index, row.leader, *epochs, len(row.replicas)))
+        for node in row.replicas:
+            state = (node in row.synced) | (node in row.adding) << 1 | (node in row.removing) << 2
+            parts.append(_REPLICA.pack(node, state | (node in row.failed) << 3))
+    return b"".join(parts)
+
+
+def unpack_rows(data: bytes) -> tuple[tuple[int, Row], ...]:
+    """Raises ValueError."""
+    rows, position = [], 0
+    shared: dict[bytes, list[tuple[int, ...]]] = {}  # Most rows of a topic repeat a few lists of replicas.
+    while position + _HEAD.size <= len(data):
+        index, leader, epoch, version, unclean, count = _HEAD.unpack_from(data, position)
+        start = position + _HEAD.size
+        position = start + count * _REPLICA.size
+        if position > len(data):
+            break
+        if (packed := data[start:position]) not in shared:
+            states = list(_REPLICA.iter_unpack(packed))
+            shared[packed] = [
+                tuple(node for node, state in states if state & bit == bit) for bit in (0, 1, 2, 4, 8)
+            ]
+        replicas, synced, *others = shared[packed]
+        rows.append((index, Row(replicas, synced, leader, epoch, version, unclean, *others)))
+    if position != len(data):
+        raise ValueError("a partition's row is cut")
+    return tuple(rows)
