@@ -85,6 +85,7 @@ class AuditTrail:
         self._decisions = Decisions(each=settings.each)
         self._wants_decisions = "authorization" in settings.types
         self._chain: Chain | None = None
+        self._settled = Head()
         self._sign: Sign | None = None
         self._key_id = ""
         self._unsigned = 0
@@ -111,6 +112,7 @@ class AuditTrail:
         found = [await future for queue, future in zip(self.queues, opening, strict=True) if queue.required]
         heads = [opened.head for opened in found if opened.head is not None]
         self._chain = Chain(max(heads, key=lambda head: head.next_sequence, default=Head()))
+        self._settled = self.head
         for opened in found:
             for event in reversed(opened.events):
                 self._pending.appendleft((event, self._clock.now_ms()))
@@ -234,7 +236,15 @@ class AuditTrail:
         await self._chain_pending()
         head = self.head
         await self._stored(head.next_sequence - 1)
+        self._settled = head
         return head
+
+    async def stored_head(self) -> Head:
+        """A head that no crash takes back: the newest, or an earlier one while a required sink fails."""
+        try:
+            return await self.settled()
+        except AuditUnavailable:
+            return self._settled
 
     # -- chaining --------------------------------------------------------------------------------------------
 

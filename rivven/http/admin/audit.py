@@ -62,6 +62,7 @@ def routes(services: AuditServices) -> list[Route]:
 
     async def head(_call: AdminRequest) -> HeadInfo:
         trail = services.trail
+        stored = await trail.stored_head()
         outputs = [
             OutputInfo(
                 name=queue.name,
@@ -73,8 +74,8 @@ def routes(services: AuditServices) -> list[Route]:
             for queue in trail.queues
         ]
         return HeadInfo(
-            next_sequence=trail.head.next_sequence,
-            hash=trail.head.hash,
+            next_sequence=stored.next_sequence,
+            hash=stored.hash,
             dropped_events=trail.dropped,
             outputs=outputs,
         )

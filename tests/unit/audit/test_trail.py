@@ -1,6 +1,7 @@
 """The trail: one chain for every sink, durable or refused intents, and what happens beyond the bounds."""
 
 import json
+import random
 import sys
 
 import pytest
@@ -54,8 +55,27 @@ async def test_events_before_the_start_are_kept_in_order() -> None:
 async def test_an_intent_is_on_stable_storage_when_it_returns() -> None:
     world = await file_world()
     await world.done(world.trail.intent(CHANGE, CHANGE))
-    world.files.crash(__import__("random").Random(1))
+    world.files.crash(random.Random(1))
     assert [event["result"] for event in world.events()] == ["intent", "intent"]
+
+
+async def test_a_stored_head_survives_a_power_failure() -> None:
+    world = await file_world()
+    world.trail.event(LOGIN)
+    await world.run()
+    head = await world.done(world.trail.stored_head())
+    world.files.crash(random.Random(1))
+    assert len(world.events()) == head.next_sequence == 1
+
+
+async def test_a_stored_head_names_no_line_that_a_required_sink_lacks() -> None:
+    sink = MemorySink()
+    world = await memory_world((sink, True))
+    world.trail.event(LOGIN)
+    head = await world.done(world.trail.stored_head())
+    sink.failure = SinkFailed("the disk is full")
+    world.trail.event(LOGIN)
+    assert await world.done(world.trail.stored_head()) == head != world.trail.head
 
 
 async def test_a_failing_required_sink_refuses_changes_at_once_and_recovers() -> None:
