@@ -1,4 +1,4 @@
-"""The background task that reads every log again, slowly, and compares it with its checksums.
+"""The background task that reads every log again, slowly, and checks checksums, offsets and epochs.
 
 Consumers get plain segments exactly as stored, and their clients may not check them. This task therefore
 looks for silent corruption. As at start-up, damage takes the partition offline and is reported with file and
@@ -10,18 +10,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from rivven.clock import Clock
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
+from rivven.log.batch_order import Fault, Stray
+from rivven.log.checking_jobs import Order
 from rivven.log.compactor import Workers
+from rivven.log.epoch_file import read_epochs
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.files import Files
+from rivven.log.partition_files import OpenPlan, notes_of
 from rivven.log.partition_log import PartitionLog
-from rivven.log.segment import UNREAD, Segment, base_offset_of
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.scanning import BatchDamaged
+from rivven.log.segment import UNREAD, Segment, base_offset_of, segment_path
 from rivven.log.segment_kind import learn
+from rivven.log.store import LoadedLog
 from rivven.log.threads import on_worker
 
 PART_BYTES = 8 << 20
@@ -39,6 +49,15 @@ class CheckingTotals:
 
     bytes_read: int = 0
     damaged: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Unloaded:
+    """What the check needs of a log that is not loaded."""
+
+    segments: list[Segment]
+    notes: PartitionNotes
+    epochs: LeaderEpochs
 
 
 class LogChecker:
@@ -83,71 +102,95 @@ class LogChecker:
     async def _check(self, log: PartitionLog) -> None:
         if log.deleted or not log.online or not log.size_bytes:
             return
-        loaded = log.loaded
-        if loaded is None:
+        if log.loaded is None:
             # The log is unused since the start. Do not load it: ten thousand logs would fill the memory.
-            segments = await on_worker(log.context.threads, log.context.readers, partial(_segments_of, log))
-            for segment in segments:
-                if log.loaded is None and await self._damage(log, segment, closed=True):
-                    log.usable()
-                    break
-            loaded = log.loaded
-            if loaded is None:
-                return
-        for segment in list(loaded.segments):
-            damage = await self._damage(log, segment, closed=segment is not loaded.active)
-            if log.deleted or not log.online:
-                return
-            if damage and not segment.retired:
-                self.totals.damaged += 1
-                log.take_offline(damage)
-                return
+            read = partial(_read_unloaded, log.context.files, log.open_plan(log.checkpoint_entry))
+            unloaded = await on_worker(log.context.threads, log.context.readers, read)
+            if unloaded is None or await self._first_fault(log, unloaded):
+                log.usable()
+        if log.loaded is not None and (fault := await self._first_fault(log, log.loaded)):
+            base, position, reason = fault
+            self.totals.damaged += 1
+            log.take_offline(f"{segment_path(log.path, base)}, position {position}: {reason}")
 
-    async def _damage(self, log: PartitionLog, segment: Segment, *, closed: bool) -> str:
-        """Describe a segment's damage with file and position; "" if the segment is intact or deleted."""
+    async def _first_fault(self, log: PartitionLog, state: LoadedLog | _Unloaded) -> Fault | None:
+        stray: Stray | None = None
+        for segment in list(state.segments):
+            if log.deleted or not log.online or log.loaded not in (None, state):
+                return None
+            try:
+                stray, fault = await self._check_segment(log, state, segment, stray)
+            except FileNotFoundError:
+                if not _changed(log, segment):
+                    raise
+                fault = None
+            if _changed(log, segment):
+                stray = None
+            elif fault:
+                return fault
+        return None if stray is None else stray[1]
+
+    async def _check_segment(
+        self, log: PartitionLog, state: LoadedLog | _Unloaded, segment: Segment, stray: Stray | None
+    ) -> tuple[Stray | None, Fault | None]:
+        """Return `EpochCheck.stray` after this segment, and the first damage."""
         context = log.context
         end = segment.written_position
-        if end and segment.sealed is UNREAD:
-            await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
-        size = max(PART_BYTES_MIN, min(PART_BYTES, self._rate))
-        position = segment.start if end else 0
-        while position < end:
-            if segment.retired or log.deleted or not log.online:
-                return ""
-            started = self._clock.monotonic()
+        if not end:
+            return stray, None
+        if _changed(log, segment):
+            return None, None
+        order = _order_of(log, state, segment.base_offset)
+        closed = log.loaded is None or segment is not log.loaded.active
+        if segment.sealed is UNREAD:
             try:
-                found, reason = await self._workers.run(
-                    "check_part",
-                    segment.data.path,
-                    position,
-                    end,
-                    segment.sealed is not None,
-                    segment.holes,
-                    size,
-                    closed,
-                )
-            except FileNotFoundError:
-                if segment.retired or log.deleted:
-                    return ""
-                raise
-            if reason:
-                return f"{segment.data.path}, position {found}: {reason}"
+                await on_worker(context.threads, context.readers, lambda: learn(context.cache, segment))
+            except BatchDamaged as damage:
+                return None, (segment.base_offset, damage.position, damage.reason)
+        size = max(PART_BYTES_MIN, min(PART_BYTES, self._rate))
+        fixed = end, segment.sealed is not None, segment.holes, order, size, closed
+        position, expected = segment.start, segment.base_offset
+        while position < end and not _changed(log, segment):
+            started = self._clock.monotonic()
+            (found, expected, stray), fault = await self._workers.run(
+                "check_part", segment.data.path, (position, expected, stray), *fixed
+            )
+            if fault:
+                return None, fault
             self.totals.bytes_read += found - position
             taken = self._clock.monotonic() - started
             await self._pause(max(0.0, (found - position) / self._rate - taken))
             position = found
-        return ""
+        return stray, None
 
 
-def _segments_of(log: PartitionLog) -> list[Segment]:
-    """List the segments of a cleanly closed log. Runs on a thread. Raises OSError."""
-    files, directory = log.context.files, log.path
-    notes = partition_notes.load(files, directory) or partition_notes.PartitionNotes()
+def _changed(log: PartitionLog, segment: Segment) -> bool:
+    """Whether the file at the segment's path is no longer the one to check, or not yet."""
+    exchanging = log.loaded is not None and log.loaded.replacing and segment.data.pinned is not None
+    return segment.retired or exchanging or log.truncating or log.deleted or not log.online
+
+
+def _order_of(log: PartitionLog, state: LoadedLog | _Unloaded, base: int) -> Order:
+    following = bisect_right(state.segments, base, key=lambda segment: segment.base_offset)
+    limit = state.segments[following].base_offset if following < len(state.segments) else log.log_end_offset
+    reaches = {base: limit} if base in state.notes.reaches else {}
+    notes = replace(state.notes, log_start_offset=log.log_start_offset, reaches=reaches)
+    return base, limit, partition_notes.encode(notes), state.epochs.encode()
+
+
+def _read_unloaded(files: Files, plan: OpenPlan) -> _Unloaded | None:
+    """Read a cleanly closed log; None if its epochs must be rebuilt. Runs on a thread. Raises OSError."""
+    directory = plan.directory
+    epochs = read_epochs(files, directory)
+    if epochs is None and plan.saved.leader_epoch > 0:
+        return None
+    names = sorted(files.list(directory))
+    notes, _ = notes_of(files, plan, names)
     segments = []
-    for name in files.list(directory):
+    for name in names:
         base = base_offset_of(name)
         if base is not None:
             segment = Segment(directory, base, files.size(f"{directory}/{name}"))
             segment.pass_over(notes.holes_in(base, files.open(segment.data.path, "read")))
             segments.append(segment)
-    return segments
+    return _Unloaded(segments, notes, epochs or LeaderEpochs())

@@ -1,39 +1,55 @@
-"""Checking a part of a segment's file against its checksums, as a job of a worker process."""
+"""Checking a part of a segment's file for damage, as a job of a worker process."""
 
 from __future__ import annotations
 
+from typing import Any
+
+from rivven.log import partition_notes
+from rivven.log.batch_order import EpochCheck, Fault, Stray, offset_fault
+from rivven.log.epochs import decode_epochs
 from rivven.log.files import Files, OsFiles
 from rivven.log.scanning import BatchDamaged, Hole, scan
 
+Order = tuple[int, int, bytes, bytes]
+"""The offsets at which a segment begins and ends, and the encoded notes and leader epochs of its log."""
+Progress = tuple[int, int, Stray | None]
+"""The next position, the offset that is expected there, and `EpochCheck.stray`."""
 
-def check_part(
-    path: str, position: int, end: int, sealed: bool, holes: tuple[Hole, ...], size: int, from_disk: bool
-) -> tuple[int, str]:
+
+def check_part(*args: Any) -> tuple[Progress, Fault | None]:
     """See `check_batches`."""
-    return check_batches(OsFiles(), path, position, end, sealed, holes, size, from_disk)
+    return check_batches(OsFiles(), *args)
 
 
 def check_batches(
     files: Files,
     path: str,
-    position: int,
+    progress: Progress,
     end: int,
     sealed: bool,
     holes: tuple[Hole, ...],
+    order: Order,
     size: int,
     from_disk: bool,
-) -> tuple[int, str]:
-    """Check about `size` bytes of batches, at least one, from `position` on. Return where the next part
-    begins, or the position and kind of the damage. `from_disk` bypasses the page cache. Raises OSError."""
+) -> tuple[Progress, Fault | None]:
+    """Check about `size` bytes of batches, at least one. Return where the next part begins, and the first
+    damage. `from_disk` bypasses the page cache. Raises OSError."""
+    position, expected, stray = progress
+    base, limit, encoded_notes, encoded_epochs = order
+    notes = partition_notes.decode(path, encoded_notes)
+    epochs = EpochCheck(decode_epochs(encoded_epochs), notes.log_start_offset, stray)
     file = files.open(path, "read")
     if from_disk:
         file.forget_cached(position)
-    until = position + size
     try:
-        for at, _, stored in scan(file, position, end, sealed=sealed, holes=holes):
-            position = at + len(stored)
-            if position >= until:
-                return position, ""
+        for at, header, stored in scan(file, position, end, sealed=sealed, holes=holes):
+            if reason := offset_fault(notes, base, expected, limit, header):
+                raise BatchDamaged(at, reason)
+            if fault := epochs.see(base, at, header, sealed):
+                return progress, fault
+            expected = header.last_offset + 1
+            if at + len(stored) >= position + size:
+                return (at + len(stored), expected, epochs.stray), None
     except BatchDamaged as damage:
-        return damage.position, damage.reason
-    return end, ""
+        return progress, (base, damage.position, damage.reason)
+    return (end, expected, epochs.stray), None

@@ -7,40 +7,58 @@ A partition whose epoch never rose has no such file: everything in it carries ep
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
+from rivven.log.checkpoint import CheckpointEntry
+from rivven.log.cut_files import cut_names
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, LeaderEpochs, decode_epochs
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FramedFileDamaged
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment
 from rivven.log.segment_kind import headers_from
+from rivven.records.batch import BatchHeader
 
 EPOCHS_NAME = "leader-epochs"
 
 _log = logging.getLogger("rivven.log")
 
 
-def load_epochs(
-    files: Files, cache: FileCache, directory: str, segments: list[Segment], at_least: int
-) -> LeaderEpochs:
-    """The epochs of a partition. `at_least` is the current epoch in the checkpoint. Raises OSError, and
-    StorageFailed when they have to be found in a segment that is damaged."""
-    path = f"{directory}/{EPOCHS_NAME}"
-    try:
-        found = framed_file.read(files, path, EPOCHS_MAGIC, EPOCHS_VERSION)
+def read_epochs(files: Files, directory: str) -> LeaderEpochs | None:
+    """The epochs in the file, None if it is missing or damaged. Raises FormatTooNew and OSError."""
+    with suppress(FramedFileDamaged, ValueError):
+        found = framed_file.read(files, f"{directory}/{EPOCHS_NAME}", EPOCHS_MAGIC, EPOCHS_VERSION)
         if found is not None:
             return decode_epochs(found[1])
-        if at_least <= 0:
-            return LeaderEpochs()
-        _log.error("%s is missing: rebuilding it from the batches", path)
-    except (FramedFileDamaged, ValueError) as error:
-        _log.error("leader epochs are rebuilt from the batches: %s", error)
-    epochs = _from_batches(cache, segments)
-    if epochs.current < at_least:
-        epochs.assign(at_least, _end_of(cache, segments))
-    save_epochs(files, directory, epochs)
+    return None
+
+
+def load_epochs(
+    files: Files,
+    cache: FileCache,
+    directory: str,
+    segments: list[Segment],
+    saved: CheckpointEntry,
+    names: list[str],
+    *,
+    seen: bool = False,
+) -> LeaderEpochs:
+    """The epochs of a partition. `seen` says that recovery has met an epoch above 0. Raises OSError, and
+    StorageFailed when they have to be found in a segment that is damaged."""
+    epochs = read_epochs(files, directory)
+    if epochs is not None:
+        return epochs
+    if not (seen or saved.leader_epoch > 0 or EPOCHS_NAME in names):
+        return LeaderEpochs()
+    epochs = rebuild_epochs(_headers(cache, segments), saved, names)
+    if epochs.current < saved.leader_epoch:
+        epochs.assign(saved.leader_epoch, _end_of(cache, segments))
+    if epochs.current or EPOCHS_NAME in names:
+        _log.error("%s/%s is missing or damaged: rebuilt from the batches", directory, EPOCHS_NAME)
+        save_epochs(files, directory, epochs)
     return epochs
 
 
@@ -50,16 +68,45 @@ def save_epochs(files: Files, directory: str, epochs: LeaderEpochs) -> None:
     framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", content)
 
 
-def _from_batches(cache: FileCache, segments: list[Segment]) -> LeaderEpochs:
-    entries: list[tuple[int, int]] = []
+def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names: list[str]) -> LeaderEpochs:
+    """The epochs that the batches show. `names` is the listing of their directory before any recovery.
+
+    No checksum covers a batch's epoch. A single batch therefore begins an epoch only if the next one does not
+    contradict it. The last batch has no next one, and needs another sign that the epoch may have risen.
+    """
+    had_file = saved.leader_epoch > 0 or EPOCHS_NAME in names
+    since = 0 if had_file else saved.recovery_point
+    entries = [(0, 0)]
+    first, single = None, False
+    for header in headers:
+        epoch = header.leader_epoch
+        if first is None:
+            first = header.base_offset
+        if header.base_offset < since:
+            continue
+        if single and entries[-2][0] <= epoch <= entries[-1][0]:
+            single = False
+            if epoch < entries[-1][0]:
+                entries.pop()
+        if epoch > entries[-1][0]:
+            entries.append((epoch, header.base_offset))
+            single = True
+    epoch, start = entries[-1]
+    if single and epoch > saved.leader_epoch:
+        checkpoint_lost = saved.log_start_offset < 0
+        may_have_risen = had_file or checkpoint_lost or len(entries) > 2 or cut_names(names)
+        if start < saved.recovery_point or not may_have_risen:
+            entries.pop()
+    return LeaderEpochs([(0, first or 0), *entries[1:]])
+
+
+def _headers(cache: FileCache, segments: list[Segment]) -> Iterator[BatchHeader]:
     for segment in segments:
         try:
             for _, header in headers_from(cache, segment):
-                if header.leader_epoch >= 0 and (not entries or header.leader_epoch > entries[-1][0]):
-                    entries.append((header.leader_epoch, header.base_offset))
+                yield header
         except BatchDamaged as damage:
             _log.error("%s: cannot read epochs after %s", segment.data.path, damage)
-    return LeaderEpochs(entries)
 
 
 def _end_of(cache: FileCache, segments: list[Segment]) -> int:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from struct import Struct
 
@@ -64,24 +64,33 @@ class PartitionNotes:
     a follower wrote with gaps has its own base offset here: it explains no gap behind its last batch."""
     given_up: tuple[GivenUp, ...] = ()
 
-    def with_reach(self, base_offset: int, end_offset: int) -> PartitionNotes:
-        """Note that one compacted segment covers these offsets and replaces all segments among them."""
+    def with_reach(self, base_offset: int, end_offset: int, present: Container[int] = ()) -> PartitionNotes:
+        """Note that one compacted segment covers these offsets and replaces all segments among them.
+
+        The notes of those still `present` stay, because the exchange may fail.
+        """
         reaches = {
-            base: end for base, end in self.reaches.items() if not base_offset <= base < end_offset
+            base: end
+            for base, end in self.reaches.items()
+            if base in present or not base_offset <= base < end_offset
         } | {base_offset: end_offset}
         return dataclasses.replace(self, reaches=reaches)
 
-    def starting_at(self, log_start_offset: int, first_segment: int = 0) -> PartitionNotes:
-        """Forget what lies before the new start. A follower's gaps stay noted from `first_segment` on."""
+    def starting_at(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
+        """Forget what lies before the new start. Gaps and holes stay noted from `first_segment` on."""
         return dataclasses.replace(
             self,
             log_start_offset=log_start_offset,
             reaches={
                 base: end
                 for base, end in self.reaches.items()
-                if end > log_start_offset or base == end >= first_segment
+                if end > log_start_offset or base >= first_segment
             },
-            given_up=tuple(part for part in self.given_up if part.next_offset > log_start_offset),
+            given_up=tuple(
+                part
+                for part in self.given_up
+                if part.next_offset > log_start_offset or part.segment >= first_segment
+            ),
         )
 
     def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:

@@ -16,6 +16,7 @@ import logging
 from struct import Struct
 
 from rivven.log import partition_notes, plain_history
+from rivven.log.batch_order import offset_fault
 from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
@@ -57,7 +58,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
         reason = f"holds {size} bytes, {saved.size_bytes} at the last shutdown"
         raise PartitionDamaged(directory, 0, reason)
     log_end = notes.past_given_up(saved.log_end_offset)
-    epochs = load_epochs(files, cache, directory, segments, saved.leader_epoch)
+    epochs = load_epochs(files, cache, directory, segments, saved, names)
     add_active_segment(segments, plan, notes, log_end)
     load_active(files, cache, segments[-1], plan)
     producers = restore_producers(files, cache, plan, segments, names, log_end, clean=True)
@@ -98,6 +99,8 @@ class _Recovery:
         self._durable_end = None if known is None else max(known, self._point)
         self._cut_bytes = 0
         self._risen: LeaderEpochs | None = None
+        self._names_before = list(self._names)
+        self._epoch_seen = False
 
     def run(self) -> Opened:
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
@@ -278,17 +281,17 @@ class _Recovery:
         self, segment: Segment, file: File, size: int, expected: int, *, until: int | None
     ) -> tuple[int, BatchDamaged | None]:
         """Check batches from the segment's end in memory on, up to offset `until`: (next offset, damage)."""
+        limit = self._durable_end or 0
         try:
             start = max(segment.end_position, segment.start)
             sealed = segment.sealed is not None
             for position, header, stored in scan(file, start, size, sealed=sealed, holes=segment.holes):
                 if until is not None and expected >= until:
                     break
-                found = header.base_offset
-                if found != expected and not (
-                    found > expected and self._notes.may_skip(segment.base_offset, expected, found)
-                ):
-                    raise BatchDamaged(position, f"has offset {found} where {expected} is next")
+                if reason := offset_fault(self._notes, segment.base_offset, expected, limit, header):
+                    raise BatchDamaged(position, reason)
+                if header.leader_epoch > 0:
+                    self._epoch_seen = True
                 stored_bytes = position + len(stored) - segment.end_position
                 segment.note(header.last_offset, stored_bytes, header.max_timestamp, self._plan.interval)
                 expected = header.last_offset + 1
@@ -361,7 +364,8 @@ class _Recovery:
         self._risen = epochs
 
     def _load_epochs(self, kept: list[Segment]) -> LeaderEpochs:
-        return load_epochs(self._files, self._cache, self._directory, kept, self._plan.saved.leader_epoch)
+        saved, names, seen = self._plan.saved, self._names_before, self._epoch_seen
+        return load_epochs(self._files, self._cache, self._directory, kept, saved, names, seen=seen)
 
 
 def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:

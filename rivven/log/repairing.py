@@ -8,30 +8,38 @@ be stopped.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import NamedTuple
 from uuid import UUID
 
 from rivven.log import framed_file, partition_notes
+from rivven.log.batch_order import EpochCheck, Fault, offset_fault
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
     CHECKPOINT_VERSION,
     ENDS_NAME,
     UNKNOWN_END,
+    CheckpointEntry,
+    DurableEnds,
+    Noted,
     PartitionKey,
     load_or_begin,
     load_table,
 )
 from rivven.log.compaction_swap import CHECKPOINT_NAME as COMPACTION_NAME
 from rivven.log.cut_files import cut_names, kept_bytes
+from rivven.log.epoch_file import read_epochs, rebuild_epochs
 from rivven.log.files import File, Files
 from rivven.log.identity import IDENTITY_NAME, lock_directory
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN
 from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes
-from rivven.log.scanning import BatchDamaged, next_whole, scan
+from rivven.log.scanning import BatchDamaged, next_whole, scan, scan_headers
 from rivven.log.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.segment import base_offset_of, segment_path
 from rivven.log.segment_kind import header_in
+from rivven.records.batch import BatchHeader
 
 
 class Loss(NamedTuple):
@@ -43,25 +51,33 @@ class Loss(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What is recorded about a partition outside its directory. `log_start_offset` is -1 if unknown."""
+    """What is recorded about a partition outside its directory."""
 
-    log_start_offset: int
+    saved: CheckpointEntry
     durable_end: int | None
     """None if it is unknown. Every whole batch then counts as durable."""
 
 
-def known_of(files: Files, root: str, partition: str) -> Known:
+def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Known]:
     """Read what the data directory records. Raises FramedFileDamaged, FormatTooNew and OSError."""
-    key = _key_of(partition)
+    keys = {partition: _key_of(partition) for partition in partitions}
     path = f"{root}/{CHECKPOINT_NAME}"
     found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
-    entry = UNKNOWN if found is None else load_table(path, found[1]).get(key) or NEVER_SAVED
-    ends = load_or_begin(files, f"{root}/{ENDS_NAME}", [key])
-    noted = ends.get(key)
-    durable_end = 0 if noted is None else noted.durable_end
-    if durable_end == UNKNOWN_END:
-        return Known(entry.log_start_offset, None)
-    return Known(entry.log_start_offset, max(entry.recovery_point, durable_end))
+    table = None if found is None else load_table(path, found[1])
+    ends = _ends_in(files, root)
+    known = {}
+    for partition, key in keys.items():
+        entry = UNKNOWN if table is None else table.get(key) or NEVER_SAVED
+        noted = Noted(UNKNOWN_END, 0) if ends is None else ends.get(key)
+        end = 0 if noted is None else noted.durable_end
+        known[partition] = Known(entry, None if end == UNKNOWN_END else max(entry.recovery_point, end))
+    return known
+
+
+def _ends_in(files: Files, root: str) -> DurableEnds | None:
+    """A lost file is not created here. Recovery would take the partitions that it lacks for never synced."""
+    path = f"{root}/{ENDS_NAME}"
+    return load_or_begin(files, path, ()) if files.exists(path) else None
 
 
 def _key_of(partition: str) -> PartitionKey:
@@ -70,17 +86,49 @@ def _key_of(partition: str) -> PartitionKey:
     return UUID(topic_id), int(number)
 
 
-def find_losses(files: Files, directory: str, notes: PartitionNotes, durable_end: int | None) -> list[Loss]:
+def find_losses(files: Files, directory: str, notes: PartitionNotes, known: Known) -> list[Loss]:
     """Everything for which the broker would refuse to open the partition, or to read on. Raises OSError."""
     bases = sorted(base for name in files.list(directory) if (base := base_offset_of(name)) is not None)
     while len(bases) > 1 and bases[1] <= notes.log_start_offset:
         bases.pop(0)
-    search = _Search(files, directory, notes, durable_end)
+    search = _Search(files, directory, notes, known.durable_end)
     for number, base in enumerate(bases):
         if not search.segment(base, bases[number + 1] if number + 1 < len(bases) else None):
-            return search.losses
-    search.missing_until(durable_end or 0, directory)
-    return search.losses
+            break
+    else:
+        search.missing_until(known.durable_end or 0, directory)
+    losses = search.losses
+    notes = dataclasses.replace(notes, given_up=(*notes.given_up, *(loss.part for loss in losses)))
+    for base, position, reason in epoch_faults(files, directory, notes, known.saved):
+        with suppress(BatchDamaged):  # Recovery cuts that batch, like all that the search did not reach.
+            loss = batch_at(files, directory, base, position)
+            if base <= loss.part.first_offset < search.expected:
+                losses.append(loss._replace(reason=reason))
+    return losses
+
+
+def epoch_faults(
+    files: Files, directory: str, notes: PartitionNotes, saved: CheckpointEntry
+) -> Iterator[Fault]:
+    """The batches of a partition whose leader epoch is damaged. Raises FormatTooNew and OSError."""
+    names = sorted(files.list(directory))
+    bases = [base for name in names if (base := base_offset_of(name)) is not None]
+
+    def batches() -> Iterator[tuple[int, int, BatchHeader, bool]]:
+        for base in bases:
+            path = segment_path(directory, base)
+            file = files.open(path, "read")
+            with suppress(BatchDamaged):  # The callers find other damage themselves.
+                sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
+                start, holes = SEGMENT_HEADER_BYTES if sealed else 0, notes.holes_in(base, file)
+                for at, header in scan_headers(file, start, file.size(), sealed=sealed, holes=holes):
+                    yield base, at, header, sealed
+
+    epochs = read_epochs(files, directory) or rebuild_epochs((batch[2] for batch in batches()), saved, names)
+    check = EpochCheck(epochs, max(notes.log_start_offset, saved.log_start_offset))
+    yield from filter(None, (check.see(*batch) for batch in batches()))
+    if check.stray is not None and check.stray[1] is not None:
+        yield check.stray[1]
 
 
 def whole_segment(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:
@@ -147,12 +195,11 @@ class Repair:
 
     def losses(self, position: int | None) -> list[Loss]:
         """List the losses. With a position, the loss is the batch there, whatever is wrong with it."""
-        for partition in self._partitions:
+        for partition, known in known_of(self._files, self._root, self._partitions).items():
             directory = f"{self._root}/partitions/{partition}"
-            known = known_of(self._files, self._root, partition)
             notes = self._notes_in(directory, known)
             if self._segment is None:
-                losses = find_losses(self._files, directory, notes, known.durable_end)
+                losses = find_losses(self._files, directory, notes, known)
             elif position is None:
                 losses = [whole_segment(self._files, directory, self._segment, known.durable_end)]
             else:
@@ -165,7 +212,7 @@ class Repair:
         if notes is None:
             names = self._files.list(directory)
             bases = [base for name in names if (base := base_offset_of(name)) is not None]
-            log_start = known.log_start_offset if self._log_start is None else self._log_start
+            log_start = known.saved.log_start_offset if self._log_start is None else self._log_start
             if log_start < 0:
                 first = min(bases, default=0)
                 raise ValueError(
@@ -195,17 +242,15 @@ class Repair:
 
     def remove_cut(self) -> None:
         """Remove the files that recovery has put aside, and their recorded size. Raises OSError."""
-        ends = load_or_begin(self._files, f"{self._root}/{ENDS_NAME}", [])
+        ends = _ends_in(self._files, self._root)
         for directory, _, _ in self._found:
             for name in cut_names(self._files.list(directory)):
                 self._files.remove(f"{directory}/{name}")
             self._files.sync_directory(directory)
             key = _key_of(directory.rpartition("/")[2])
-            noted = ends.get(key)
-            if noted is not None:
+            if ends is not None and (noted := ends.get(key)) is not None:
                 ends.put(key, noted._replace(kept_bytes=0))
-        note = ends.take()
-        if note is not None:
+        if ends is not None and (note := ends.take()) is not None:
             note()
 
 
@@ -217,7 +262,7 @@ class _Search:
         self._directory = directory
         self._notes = notes
         self._durable_end = durable_end
-        self._expected = notes.past_given_up(notes.log_start_offset)
+        self.expected = notes.past_given_up(notes.log_start_offset)
         self._before = NO_SEGMENT
         self.losses: list[Loss] = []
 
@@ -229,14 +274,14 @@ class _Search:
         holes = self._notes.holes_in(base, file)
         if (0, size) in holes:
             ends = [part.next_offset for part in self._notes.given_up if part.segment == base]
-            self._expected = max(self._expected, *ends)
+            self.expected = max(self.expected, *ends)
             return True
-        if base > self._expected and not self._notes.explains(self._before, self._expected, base):
+        if base > self.expected and not self._notes.explains(self._before, self.expected, base):
             self.missing_until(base, path)
-        if base < self._expected and self._before != NO_SEGMENT:
+        if base < self.expected and self._before != NO_SEGMENT:
             self._lose(path, "repeats offsets of the one before", _part(file, base, 0, size, base, base))
             return True
-        self._before = self._expected = base
+        self._before = self.expected = base
         end = max(self._durable_end or 0, base) if following is None else following
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
@@ -244,51 +289,61 @@ class _Search:
             if self._cut_by_recovery(None if following is None else base):
                 return False
             self._lose(path, damage.reason, _part(file, base, 0, size, base, end))
-            self._expected = end
+            self.expected = end
             return True
         position = SEGMENT_HEADER_BYTES if sealed else 0
         while position < size:
+            # After a permitted gap: the batch's position, the offset before the gap, the earliest next one.
+            gap: tuple[int, int, int] | None = None
+            resume = 0
             try:
                 for at, header, stored in scan(file, position, size, sealed=sealed, holes=holes):
                     position = at + len(stored)
-                    found = header.base_offset
-                    if found < self._expected or not self._notes.may_skip(base, self._expected, found):
-                        behind = next_whole(file, position, size, self._expected, sealed=sealed)
+                    found, expected = header.base_offset, self.expected
+                    if reason := offset_fault(self._notes, base, expected, end, header):
+                        if gap is not None and gap[2] <= found < expected:
+                            # Either of the two batches may have the wrong offset, so both go.
+                            self.expected, resume = gap[1], position
+                            raise BatchDamaged(gap[0], f"is out of order with the next batch: {reason}")
+                        behind = next_whole(file, position, size, expected, sealed=sealed)
                         limit = end if behind is None else behind[1].base_offset
-                        if not self._expected <= found <= header.last_offset < limit:
-                            raise BatchDamaged(at, f"has offset {found} where {self._expected} is next")
+                        if not expected <= found <= header.last_offset < limit:
+                            raise BatchDamaged(at, reason)
                         self.missing_until(found, path)
-                    self._expected = header.last_offset + 1
+                    self.expected = header.last_offset + 1
+                    gap = None
+                    if found > expected and found > (earliest := self._notes.past_given_up(expected)):
+                        gap = at, earliest, earliest + self.expected - found
                 return True
             except BatchDamaged as damage:
                 at = damage.position
-                found_whole = next_whole(file, at + 1, size, self._expected, sealed=sealed)
-                if self._cut_by_recovery(following if found_whole is None else self._expected):
+                found_whole = next_whole(file, max(at + 1, resume), size, self.expected, sealed=sealed)
+                if self._cut_by_recovery(following if found_whole is None else self.expected):
                     return False
                 if found_whole is None:
                     start = 0 if sealed and at <= SEGMENT_HEADER_BYTES else at
-                    self._lose(path, damage.reason, _part(file, base, start, size, self._expected, end))
-                    self._expected = end
+                    self._lose(path, damage.reason, _part(file, base, start, size, self.expected, end))
+                    self.expected = end
                     return True
                 position, header = found_whole
-                part = _part(file, base, at, position, self._expected, header.base_offset)
+                part = _part(file, base, at, position, self.expected, header.base_offset)
                 self._lose(path, damage.reason, part)
-                self._expected = header.base_offset
+                self.expected = header.base_offset
         return True
 
     def _cut_by_recovery(self, whole_behind: int | None) -> bool:
         """Whether nothing at or behind the next offset was ever acknowledged."""
         if self._durable_end is None:
             return whole_behind is None
-        return self._expected >= self._durable_end
+        return self.expected >= self._durable_end
 
     def missing_until(self, offset: int, path: str) -> None:
         """Offsets that no file has."""
-        expected = self._notes.past_given_up(self._expected)
+        expected = self._notes.past_given_up(self.expected)
         if expected < offset:
             part = GivenUp(NO_SEGMENT, 0, 0, expected, offset)
             self._lose(path, f"offsets {expected} to {offset - 1} are missing", part)
-            self._expected = offset
+            self.expected = offset
 
     def _lose(self, path: str, reason: str, part: GivenUp) -> None:
         self.losses.append(Loss(path, reason, part))

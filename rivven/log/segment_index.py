@@ -58,6 +58,8 @@ def _build(cache: FileCache, segment: Segment, interval: int) -> tuple[Segment, 
     shadow = Segment("", segment.base_offset)
     index = shadow.index = SegmentIndex()
     for position, header in headers_from(cache, segment):
+        if not 0 <= header.last_offset - segment.base_offset <= RELATIVE_OFFSET_MAX:
+            raise BatchDamaged(position, f"offset {header.base_offset} is outside its segment")
         size = position + header.size_bytes + segment.overhead - shadow.end_position
         shadow.note(header.last_offset, size, header.max_timestamp, interval)
     shadow.finish_index()

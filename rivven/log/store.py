@@ -577,9 +577,10 @@ class LogStore:
         files = PatientFiles(context.files, context.cache)
         finish = partial(compaction_swap.finish, files, self.path, prepared.base_offset, prepared.end_offset)
         base, end = prepared.base_offset, prepared.end_offset
+        bases = {segment.base_offset for segment in replaced}
         try:
             # Save this first, so that a gap at the segment's end does not look like a loss after a crash.
-            await self.change_notes(loaded, loaded.notes.with_reach(base, end))
+            await self.change_notes(loaded, loaded.notes.with_reach(base, end, bases))
             file = await on_worker(
                 context.threads, context.janitor, partial(_commit, files, self.path, prepared)
             )
@@ -590,7 +591,6 @@ class LogStore:
             new.data.pinned = None
             new.rebuild_index = False
             if loaded.notes.given_up:
-                bases = [segment.base_offset for segment in replaced]
                 with contextlib.suppress(StorageFailed):  # notes that do not fit the file are ignored
                     await self.change_notes(loaded, loaded.notes.without(bases))
         except StorageFailed as error:

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import bisect
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
+from rivven.log.batch_order import offset_fault
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -28,9 +30,11 @@ from rivven.log.files import Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import lock_directory
 from rivven.log.index import SegmentIndex
+from rivven.log.partition_files import UNKNOWN
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, PartitionNotes
 from rivven.log.producer_snapshots import snapshot_offsets
 from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
+from rivven.log.repairing import Known, epoch_faults, known_of
 from rivven.log.scanning import BatchDamaged, scan
 from rivven.log.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.segment import base_offset_of, segment_path
@@ -83,19 +87,24 @@ def verify(files: Files, path: str) -> Report:
     """
     report = Report()
     if path.endswith(".log"):
-        _Partition(files, path.rpartition("/")[0] or ".", report).segment(base_of(path), None, 0)
+        base, directory = base_of(path), path.rpartition("/")[0] or "."
+        single = _Partition(files, directory, report, _known_beside(files, directory))
+        single.take_notes(files.list(directory))
+        single.segment(base, None, base)
+        single.epochs(base)
         return report
     names = files.list(path)
     if PARTITIONS_NAME not in names:
-        _verify_partition(files, path, report, names)
+        _verify_partition(files, path, report, _known_beside(files, path))
         return report
     lock = lock_directory(files, path)
     try:
-        ends = {}
-        for partition in sorted(files.list(f"{path}/{PARTITIONS_NAME}")):
-            directory = f"{path}/{PARTITIONS_NAME}/{partition}"
-            if not partition.endswith(".deleted"):
-                ends[partition] = _verify_partition(files, directory, report, files.list(directory))
+        partitions = sorted(files.list(f"{path}/{PARTITIONS_NAME}"))
+        known = _known(files, path, [name for name in partitions if not name.endswith(".deleted")])
+        ends = {
+            name: _verify_partition(files, f"{path}/{PARTITIONS_NAME}/{name}", report, known[name])
+            for name in known
+        }
         _verify_checkpoint(files, f"{path}/{CHECKPOINT_NAME}", ends, report)
         _verify_ends(files, f"{path}/{ENDS_NAME}", ends, report)
     finally:
@@ -111,26 +120,41 @@ def base_of(path: str) -> int:
     return base
 
 
-def _verify_partition(files: Files, directory: str, report: Report, names: list[str]) -> int:
+def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known]:
+    """What the data directory records. A partition can also be verified without that, as a copy is."""
+    try:
+        return known_of(files, root, partitions)
+    except (FramedFileDamaged, FormatTooNew, OSError, ValueError):
+        return dict.fromkeys(partitions, Known(UNKNOWN, None))
+
+
+def _known_beside(files: Files, directory: str) -> Known:
+    parent, _, name = directory.rpartition("/")
+    return _known(files, parent.rpartition("/")[0], [name])[name]
+
+
+def _verify_partition(files: Files, directory: str, report: Report, known: Known) -> int:
     """Verify a partition's directory; returns the log's end."""
     report.partitions += 1
-    partition = _Partition(files, directory, report)
+    names = files.list(directory)
+    partition = _Partition(files, directory, report, known)
     partition.take_notes(names)
     bases = sorted(base for name in names if (base := base_offset_of(name)) is not None)
     end = bases[0] if bases else partition.notes.log_start_offset
     # strict is off for a partition without segments: one that was created and never written
     for base, following in zip(bases, [*bases[1:], None], strict=False):
         end = partition.segment(base, following, end)
+    partition.epochs()
     partition.small_files(names, end)
     return partition.notes.past_given_up(end)
 
 
 class _Partition:
-    def __init__(self, files: Files, directory: str, report: Report) -> None:
+    def __init__(self, files: Files, directory: str, report: Report, known: Known) -> None:
         self._files = files
         self._directory = directory
         self._report = report
-        self._epoch = 0
+        self._known = known
         self.notes = PartitionNotes()
         self._before = NO_SEGMENT
 
@@ -169,12 +193,14 @@ class _Partition:
         last_offsets: list[int] = []
         timestamps: list[int] = []
         end = base
+        limit = following or self._known.durable_end or 0
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
             report.sealed_segments += sealed
             start = SEGMENT_HEADER_BYTES if sealed else 0
             for position, header, stored in scan(file, start, size, sealed=sealed, holes=holes):
-                self._check_order(path, position, header.base_offset, header.leader_epoch, end)
+                if reason := offset_fault(self.notes, base, end, limit, header):
+                    report.add(path, position, reason, damage=True)
                 end = header.last_offset + 1
                 report.batches += 1
                 report.records += header.record_count
@@ -198,12 +224,12 @@ class _Partition:
             offsets = f"offsets {header.base_offset} to {header.last_offset}"
             self._report.add(path, position, f"nobody can read {offsets}: {error.message}", damage=True)
 
-    def _check_order(self, path: str, position: int, offset: int, epoch: int, expected: int) -> None:
-        if offset < expected or not self.notes.may_skip(self._before, expected, offset):
-            self._report.add(path, position, f"offset {offset} after {expected - 1}", damage=True)
-        if epoch < self._epoch:
-            self._report.add(path, position, f"leader epoch {epoch} after {self._epoch}", damage=True)
-        self._epoch = max(self._epoch, epoch)
+    def epochs(self, only: int | None = None) -> None:
+        """Check the leader epochs of all batches, or of those in the segment with this base offset."""
+        with suppress(FormatTooNew):  # `small_files` reports it.
+            for base, at, reason in epoch_faults(self._files, self._directory, self.notes, self._known.saved):
+                if only in (None, base):
+                    self._report.add(segment_path(self._directory, base), at, reason, damage=True)
 
     def _indexes(
         self, base: int, size: int, positions: list[int], last_offsets: list[int], timestamps: list[int]

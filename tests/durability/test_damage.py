@@ -51,7 +51,8 @@ def rivven(*arguments: object) -> subprocess.CompletedProcess[str]:
 def flip(path: Path, at: int = -60) -> bytes:
     content = bytearray(path.read_bytes())
     content[at] ^= 1
-    path.write_bytes(content)
+    with path.open("r+b") as file:  # A running check must never see the file empty.
+        file.write(content)
     return bytes(content)
 
 
@@ -84,14 +85,21 @@ def test_a_byte_in_the_second_segment_costs_one_record_and_only_if_somebody_says
     assert len(found) == COUNT - 1 and found == sorted(found)
 
 
-def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker) -> None:
+@pytest.mark.parametrize("at", [-60, 7, 15], ids=["record", "base offset", "leader epoch"])
+def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker, at: int) -> None:
     directory = fill(broker, "rotten")
     path = sorted(directory.glob("*.log"))[3]
-    flip(path)
+    flip(path, at)
     deadline = time.monotonic() + SECONDS_MAX
     while f"{path}, position " not in broker.logged():
         assert time.monotonic() < deadline, broker.tail()
         time.sleep(0.1)
+    broker.stop()
+    assert rivven("log", "verify", broker.data).returncode == 7
+    assert rivven("log", "repair", directory, "--yes").returncode == 0
+    assert rivven("log", "verify", broker.data).returncode == 0
+    broker.start()
+    assert len(values(broker, "rotten")) == COUNT - 1
 
 
 def test_a_backup_without_the_checkpoint_is_whole(broker: ShippedBroker) -> None:

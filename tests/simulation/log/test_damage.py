@@ -14,8 +14,6 @@ from typing import Any
 import pytest
 
 from rivven.errors import RivvenError
-from rivven.log.checking import LogChecker
-from rivven.log.checking_jobs import check_batches
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME, load_or_begin
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
@@ -83,18 +81,6 @@ def _damage(world: World, directory: str) -> str:
     return f"{path}: {kind} at {at}"
 
 
-class _Workers:
-    def __init__(self, files: CrashFiles) -> None:
-        self._files = files
-
-    async def run(self, name: str, *args: Any) -> Any:
-        return check_batches(self._files, *args)
-
-
-async def _no_pause(_seconds: float) -> None:
-    pass
-
-
 def simulate(seed: int) -> tuple[bool, bool]:
     """(whether a partition was refused, whether one was served after damage)"""
     world = World(seed, partitions=1)
@@ -111,15 +97,7 @@ def simulate(seed: int) -> tuple[bool, bool]:
         before = _whole_batches(files, directory) if files.exists(directory) else {}
         log = _open(world)
         if log.online:
-            checker = LogChecker(
-                logs=lambda: [log],
-                workers=_Workers(files),
-                clock=world.clock,
-                bytes_per_second=1 << 30,
-                interval_seconds=1,
-                pause=_no_pause,
-            )
-            world.run(checker.check_all())
+            world.check_in_background(log)
         after = _whole_batches(files, directory)
         start = max(log.log_start_offset, ledger.start_promised)
         for base, contents in before.items():
@@ -164,6 +142,10 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
 def test_damage_is_named_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS))]
     assert any(refused for refused, _ in outcomes) and any(served for _, served in outcomes)
+
+
+def test_a_flipped_leader_epoch_is_named() -> None:
+    assert simulate(3115) == (True, False)
 
 
 def _without_note(plan_of: Callable[..., Any]) -> Callable[..., Any]:

@@ -152,6 +152,7 @@ def simulate(seeds: range) -> Counter[str]:
                 except PowerCut:
                     follower.crash()
                 follower.reopen()
+            follower.assert_undamaged()
         except BaseException:
             print(f"seed {seed}")
             raise

@@ -57,6 +57,7 @@ def simulate(seed: int) -> World:
             except PowerCut:
                 world.crash()
             world.reopen()
+        world.assert_undamaged()
     except BaseException:
         print(f"seed {seed}")
         raise

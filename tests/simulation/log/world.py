@@ -21,7 +21,7 @@ from rivven.records.batch import Record, build_batch, iterate_batches, parse_hea
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
-from tests.unit.log.harness import only_replica
+from tests.unit.log.harness import checker_of, only_replica
 
 T = TypeVar("T")
 TOPIC = UUID("0a0b0c0d-0000-4000-8000-000000000001")
@@ -313,6 +313,16 @@ class World:
             assert not log.plaintext_history or not log.log_end_offset
         self._check_producers(log, ledger, found)
         self._check_times(log, found)
+
+    def check_in_background(self, log: PartitionLog) -> None:
+        """One pass of the background check."""
+        self.run(checker_of(log, self.files).check_all())
+
+    def assert_undamaged(self) -> None:
+        """The background check takes nothing that crashes have left for damage."""
+        for number in range(len(self.logs)):
+            self.check_in_background(self.logs[number])
+            assert self.logs[number].online, self.logs[number].offline_reason
 
     def _check_times(self, log: PartitionLog, found: dict[int, bytes]) -> None:
         """Lookups by time find what a walk over the records finds."""

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+import marshal
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.log.checking import LogChecker
+from rivven.log.checking_jobs import check_batches
 from rivven.log.checkpoint import ENDS_NAME, Noted, load_or_begin
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
@@ -75,6 +78,35 @@ def only_replica(log: PartitionLog) -> PartitionLog:
     """Hand in the high watermark of a single node."""
     log.high_watermark = lambda: log.acknowledgeable_end
     return log
+
+
+class _CheckingWorkers:
+    def __init__(self, files: CrashFiles) -> None:
+        self._files = files
+
+    async def run(self, name: str, *args: Any) -> Any:
+        assert name == "check_part"
+        result = check_batches(self._files, *args)
+        marshal.dumps((args, result))  # A worker process takes and returns plain values only.
+        return result
+
+
+async def _no_pause(seconds: float) -> None:
+    assert seconds >= 0
+
+
+def checker_of(
+    log: PartitionLog, files: CrashFiles, pause: Callable[[float], Awaitable[None]] = _no_pause
+) -> LogChecker:
+    """A background check of one log that needs no worker process."""
+    return LogChecker(
+        logs=lambda: [log],
+        workers=_CheckingWorkers(files),
+        clock=log.context.clock,
+        bytes_per_second=1 << 20,
+        interval_seconds=1,
+        pause=pause,
+    )
 
 
 class Broker:

@@ -42,7 +42,7 @@ def test_what_explains_a_gap() -> None:
     assert notes.explains(20, 25, 40) and notes.explains(20, 25, 60)
     assert not notes.explains(20, 25, 61)
     assert notes.with_reach(0, 60).reaches == {0: 60}, "one segment took the place of all"
-    later = notes.starting_at(60)
+    later = notes.starting_at(60, first_segment=60)
     assert (later.reaches, later.given_up, later.log_start_offset) == ({}, (), 60)
 
 

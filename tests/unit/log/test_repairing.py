@@ -8,7 +8,7 @@ import random
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import CHECKPOINT_NAME
+from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.compaction_pass import CompactionPass, PassSettings
 from rivven.log.compaction_swap import PreparedSegment, cleaned_path
 from rivven.log.identity import DirectoryLocked
@@ -241,3 +241,13 @@ def test_what_recoveries_put_aside_goes_when_somebody_says_so(config: TopicConfi
     with broker(files=files, config=config, keys=keys) as b:
         assert b.log.disk_bytes == b.log.size_bytes
         assert offsets_in(b) == list(range(COUNT))
+
+
+def test_lost_durable_ends_are_left_to_the_broker_which_knows_all_partitions() -> None:
+    files = filled(PLAIN, None)
+    files.remove(f"{ROOT}/{ENDS_NAME}")
+    assert not verify(files, ROOT).damaged
+    with Repair(files, DIRECTORY) as repair:
+        assert repair.losses(None) == []
+        repair.remove_cut()
+    assert not files.exists(f"{ROOT}/{ENDS_NAME}")

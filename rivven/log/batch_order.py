@@ -1,0 +1,54 @@
+"""Checks the two fields of a batch that Kafka's CRC leaves out: base offset and leader epoch.
+
+Recovery, the background check, verification and repair share these rules, so that they agree on damage.
+"""
+
+from __future__ import annotations
+
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.segment import RELATIVE_OFFSET_MAX
+from rivven.records.batch import BatchHeader
+
+Fault = tuple[int, int, str]
+"""The base offset of a segment, a position in its file, and what is wrong there."""
+Stray = tuple[int, Fault | None]
+"""The unexpected epoch of the latest batch, and the fault that it is unless the next batch has it too."""
+
+
+def offset_fault(notes: PartitionNotes, base: int, expected: int, limit: int, header: BatchHeader) -> str:
+    """Why a batch cannot be next in the segment `base`; "" if it can. No batch may cross `limit`."""
+    found = header.base_offset
+    if found != expected and (found < expected or not notes.may_skip(base, expected, found)):
+        return f"offset {found} after {expected - 1}"
+    if header.last_offset >= limit > notes.past_given_up(expected):
+        return f"reaches offset {header.last_offset}, beyond {limit - 1}"
+    if header.last_offset - base > RELATIVE_OFFSET_MAX:
+        return f"offset {found} is outside its segment"
+    return ""
+
+
+class EpochCheck:
+    """Compares the batches of a log, in their order, with its leader epochs.
+
+    Damage changes one batch. If neighbours carry the same unexpected epoch, the list of epochs is wrong and
+    they are sound: earlier versions began again at epoch 0 when they had lost that list and the checkpoint.
+    """
+
+    def __init__(self, epochs: LeaderEpochs, log_start: int, stray: Stray | None = None) -> None:
+        self._epoch_for = epochs.epoch_for
+        self._known_from = max(log_start, epochs.entries[0][1])
+        self.stray = stray
+
+    def see(self, base: int, position: int, header: BatchHeader, sealed: bool) -> Fault | None:
+        """Take the next batch, and return the fault of the one before it."""
+        before, self.stray = self.stray, None
+        found, expected = header.leader_epoch, self._epoch_for(header.last_offset)
+        if found != expected:
+            self.stray = found, None
+            if before is not None and before[0] == found:
+                return None
+            # The checksum of a sealed frame covers the epoch.
+            if not sealed and header.last_offset >= self._known_from:
+                self.stray = found, (base, position, f"leader epoch {found} instead of {expected}")
+        return None if before is None else before[1]
