@@ -52,6 +52,10 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
     if not config.dev:  # A development start creates its own certificates.
         for section in sections_in_use(config).values():
             yield partial(first_load, section, clock)
+    if config.cluster is not None:
+        from rivven.peers.network import PeerNetwork  # only a cluster needs it
+
+        yield partial(PeerNetwork, config, None, clock)
     yield partial(load_mechanisms, config)
     yield partial(_key_provider, config)
     if config.auth.users_file is not None:

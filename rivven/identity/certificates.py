@@ -19,7 +19,7 @@ from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Authenticated, 
 from rivven.identity.external_names import ExternalNames
 from rivven.identity.principal_rules import CertificateNames, Mapped, NameMapping, Unmapped
 from rivven.rights.authorizer import Subject
-from rivven.tls.certificate import MalformedCertificate
+from rivven.tls.certificate import NODE_DOMAIN, MalformedCertificate
 from rivven.tls.trust import ClientTrust, PeerChain
 from rivven.tls.x509_names import distinguished_name
 from rivven.types import Principal
@@ -114,13 +114,15 @@ class CertificateAuthentication:
         )
 
     def check(self, der: bytes, now_ms: int) -> ClientCertificate | Rejected:
-        """Check that the certificate is readable, not expired and not revoked. Its names are ignored."""
+        """Check that the certificate is readable, not expired, not revoked and not that of a node."""
         try:
             certificate = read_certificate(der)
         except MalformedCertificate as error:
             return Rejected(str(error))
         if now_ms >= certificate.not_after_ms:
             return Rejected(f"the certificate of {certificate.names.distinguished_name} has expired")
+        if any(name.endswith(NODE_DOMAIN) for name in certificate.names.dns_names):
+            return Rejected(f"the certificate of {certificate.names.distinguished_name} is that of a node")
         reason = self._revoked(certificate.credential)
         return certificate if reason is None else Rejected(reason)
 

@@ -22,6 +22,9 @@ _GENERALIZED_TIME = 0x18
 _BEGIN = "-----BEGIN CERTIFICATE-----"
 _END = "-----END CERTIFICATE-----"
 
+NODE_DOMAIN = ".peers.rivven.internal"
+"""A certificate with a DNS name that ends like this belongs to a node, and never to a client."""
+
 CHAIN_MAX = 20
 """Certificates of one chain; real ones have two to four."""
 

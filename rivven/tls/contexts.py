@@ -35,6 +35,21 @@ def context_of(tls: TlsConfig, files: TlsFiles) -> ssl.SSLContext:
     return context
 
 
+def peer_context(pair: KeyPair, authorities: tuple[bytes, ...], *, server_side: bool) -> ssl.SSLContext:
+    """A context for one end of a connection between nodes: TLS 1.3, with certificates on both sides."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.set_ciphers(f"{CIPHERS_TLS_1_2}:{SECURITY_LEVEL}")
+    context.check_hostname = False  # The login checks the node's name at both ends.
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+    context.load_verify_locations(cadata=b"".join(authorities))
+    if server_side:
+        context.num_tickets = 0
+    _load(context, pair)
+    return context
+
+
 def check_pair(pair: KeyPair) -> None:
     """Check with OpenSSL that the certificate and key are readable, match and are strong enough.
 

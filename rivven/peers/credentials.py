@@ -1,0 +1,166 @@
+"""What a node logs in with, kept up to date while its secrets and certificates change.
+
+Secrets and certificates keep their last valid content separately, so a broken file delays only its own part.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from pydantic import ValidationError
+
+from rivven.audit.events import FAILURE, LIFECYCLE, AuditEvent
+from rivven.audit.trail import AuditTrail
+from rivven.clock import Clock
+from rivven.config.cluster import SECRET_VARIABLE, ClusterConfig
+from rivven.config.environment import overrides_from
+from rivven.config.load import ConfigError, read_yaml
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.watched_files import WatchedFiles
+from rivven.peers.certificates import Certificates, derived_certificates, read_certificates
+from rivven.peers.secret import Secret, read_secrets
+from rivven.tls.chains import chain_end_ms
+from rivven.tls.contexts import peer_context
+from rivven.tls.expiry import DAY_MS, WARNING_DAYS
+from rivven.tls.material import REREAD_S
+
+_log = logging.getLogger("rivven.peers")
+
+_Part = TypeVar("_Part")
+
+
+class Credentials:
+    """The credentials at one moment. `given` are the operator's certificates, if there are any."""
+
+    def __init__(
+        self,
+        node_id: int,
+        key: EllipticCurvePrivateKey,
+        accepted: dict[str, Secret],
+        given: Certificates | None,
+    ) -> None:
+        self.node_id = node_id
+        self.key = key
+        self.public_key = key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        self.secrets = accepted
+        self.secret = next(iter(accepted.values()))
+        self.given_authorities = given.authorities if given else ()
+        self.trusted: frozenset[str | bytes] = frozenset([*accepted, *self.given_authorities])
+        tls = given or derived_certificates(accepted.values(), node_id, key)
+        self.certificate = tls.pair.chain[0]
+        self.server_context = peer_context(tls.pair, tls.authorities, server_side=True)
+        self.client_context = peer_context(tls.pair, tls.authorities, server_side=False)
+
+
+class LiveCredentials:
+    """Reads the secrets and certificates at once (raises StartFailed), and again when their files change."""
+
+    def __init__(self, cluster: ClusterConfig, node_id: int, config_path: Path | None, clock: Clock) -> None:
+        self._cluster = cluster
+        self._tls = cluster.tls
+        self._node_id = node_id
+        # A pipe cannot be read a second time.
+        self._config_path = config_path if config_path is not None and config_path.is_file() else None
+        self._clock = clock
+        self._problems: dict[str, str] = {}
+        # It is not marked, so its first check also finds a change that was made during the start.
+        self._watched = WatchedFiles("cluster secrets", self._paths, self._reload, reread_s=REREAD_S)
+        try:
+            self.secrets = read_secrets(cluster)
+        except ValueError as error:
+            hint = f"rivven cluster secret makes one; give it to every node in {SECRET_VARIABLE} or a file"
+            raise StartFailed(str(error), hint, ExitCode.CONFIG) from None
+        try:
+            self._given = self._read_certificates()
+        except ValueError as error:
+            raise StartFailed(str(error), "rivven tls inspect shows the file", ExitCode.CONFIG) from None
+
+    def open(self, key: EllipticCurvePrivateKey, trail: AuditTrail, changed: Callable[[], None]) -> None:
+        """Make `current`. `changed` is called whenever it has been replaced."""
+        self.current = Credentials(self._node_id, key, self.secrets, self._given)
+        self._trail = trail
+        self._changed = changed
+
+    async def follow(self) -> None:
+        """Follow the files until cancelled."""
+        if self._paths():
+            await self._watched.run()
+
+    async def warn_of_expiry(self) -> None:
+        """Warn once a day while a certificate of the operator is about to end."""
+        while self._given is not None:
+            end_ms = chain_end_ms(self._given.pair.chain + self._given.authorities)
+            days = (end_ms - self._clock.now_ms()) / DAY_MS
+            if days <= WARNING_DAYS[0]:
+                _log.warning("cluster.tls: a certificate of the chain ends in %.1f days", max(days, 0))
+            await asyncio.sleep(DAY_MS / 1000)
+
+    def _paths(self) -> list[Path]:
+        paths, references = [self._config_path], [self._cluster.secret, self._cluster.accepted_secret]
+        if self._tls is not None:
+            paths += [self._tls.cert_path, self._tls.key_path, self._tls.ca_path]
+            references.append(self._tls.key_password)
+        paths += [reference.path for reference in references if reference is not None]
+        return [path for path in paths if path is not None]
+
+    async def _reload(self) -> None:
+        self._cluster = await self._reread("cluster", self._read_section, self._cluster)
+        accepted = await self._reread("cluster.secret", self._read_secrets, self.secrets)
+        given = await self._reread("cluster.tls", self._read_certificates, self._given)
+        changes = {}
+        if list(accepted) != list(self.secrets):
+            changes["cluster.secret"] = "this node uses " + " and also accepts ".join(accepted)
+        if given != self._given:
+            changes["cluster.tls"] = "new connections use the new files"
+        if not changes:
+            return
+        self.current = Credentials(self._node_id, self.current.key, accepted, given)
+        self.secrets, self._given = accepted, given
+        for key, change in changes.items():
+            _log.info("%s has changed: %s", key, change)
+            self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", reason=change))
+        self._changed()
+
+    async def _reread(self, key: str, read: Callable[[], _Part], before: _Part) -> _Part:
+        try:
+            part = await asyncio.to_thread(read)
+        except (ValueError, ConfigError) as error:
+            self._watched.forget()  # A certificate may become valid without another change.
+            if self._problems.get(key) != str(error):
+                self._problems[key] = str(error)
+                _log.error("%s; what was in force before stays", error)
+                self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", FAILURE, reason=str(error)))
+            return before
+        self._problems.pop(key, None)
+        return part
+
+    def _read_section(self) -> ClusterConfig:
+        if self._config_path is None:
+            return self._cluster
+        data = {"cluster": read_yaml(self._config_path).get("cluster")}
+        overrides_from({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
+        try:
+            return ClusterConfig.model_validate(data["cluster"])
+        except ValidationError:
+            raise ValueError(
+                f"{self._config_path}: the section cluster is missing or wrong (see rivven config check)"
+            ) from None
+
+    def _read_secrets(self) -> dict[str, Secret]:
+        accepted = read_secrets(self._cluster)
+        if self.current.secret.id not in accepted:
+            raise ValueError(
+                "cluster.secret: replacing the secret in one step would cut this node off: "
+                "keep the old one as cluster.accepted_secret until all nodes use the new one"
+            )
+        return accepted
+
+    def _read_certificates(self) -> Certificates | None:
+        return read_certificates(self._tls, self._node_id, self._clock.now_ms()) if self._tls else None

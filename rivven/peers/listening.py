@@ -1,0 +1,118 @@
+"""Accepts connections at the peers' port, and limits the number and lifetime of those of non-members."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from typing import Final
+
+from rivven.identity.admission import Admission
+from rivven.peers.refusals import Refusals
+from rivven.peers.wire import Wire
+from rivven.server.listener import ACCEPT_PAUSE_S
+
+STRANGERS_MAX: Final = 128
+STRANGERS_PER_ADDRESS_MAX: Final = 32
+LOGIN_SECONDS: Final = 5
+GREET_SECONDS: Final = 60
+
+ACCEPTS_PER_TURN: Final = 8
+"""A handshake takes about a millisecond of the loop."""
+
+_log = logging.getLogger("rivven.peers")
+
+
+class Stranger:
+    """A connection that holds one of the places for non-members. It is a `PendingConnection`."""
+
+    def __init__(self, wire: Wire, admission: Admission) -> None:
+        self.wire = wire
+        self.authenticated = False
+        self._admission = admission
+        self._loop = asyncio.get_running_loop()
+        self.opened_at = self._loop.time()
+        self._deadline = self._loop.call_later(LOGIN_SECONDS, self.abort, "its login took too long")
+        admission.entered(self, wire.host)
+        wire.on_close.append(self._leave)
+
+    def abort(self, reason: str) -> None:
+        self.wire.close(reason)
+
+    def logged_in(self, *, greeting: bool) -> None:
+        """A member gives up its place. A node that only greets keeps it, and gets more time."""
+        self.authenticated = True
+        if greeting:
+            self._deadline.cancel()
+            self._deadline = self._loop.call_later(GREET_SECONDS, self.abort, "its greeting took too long")
+        else:
+            self.wire.on_close.remove(self._leave)
+            self._leave()
+
+    def _leave(self) -> None:
+        self._deadline.cancel()
+        self._admission.left(self, self.wire.host)
+        self._admission.release(self.wire.host)
+
+
+class PeerListener:
+    """Accepts from its creation on. `wrap` takes over a socket, and `arrived` starts its login."""
+
+    def __init__(
+        self,
+        sockets: list[socket.socket],
+        wrap: Callable[[socket.socket, str], Wire],
+        arrived: Callable[[Stranger], object],
+        refusals: Refusals,
+    ) -> None:
+        self._sockets = sockets
+        self._wrap = wrap
+        self._arrived = arrived
+        self._refusals = refusals
+        self._loop = asyncio.get_running_loop()
+        self._admission = Admission(
+            max_connections=STRANGERS_MAX,
+            max_connections_per_ip=STRANGERS_PER_ADDRESS_MAX,
+            handshake_timeout_s=LOGIN_SECONDS,
+            authentication_timeout_s=LOGIN_SECONDS,
+        )
+        self._listen()
+
+    def stop(self) -> None:
+        """Accept no more. The sockets stay open."""
+        for sock in self._sockets:
+            self._loop.remove_reader(sock.fileno())
+        self._sockets = []
+
+    def _listen(self) -> None:
+        for sock in self._sockets:
+            self._loop.add_reader(sock.fileno(), self._accept, sock)
+
+    def _accept(self, listening: socket.socket) -> None:
+        for _ in range(ACCEPTS_PER_TURN):
+            try:
+                sock, address = listening.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                _log.warning("cannot accept on the cluster listener: %s", error.strerror)
+                self._loop.remove_reader(listening.fileno())
+                self._loop.call_later(ACCEPT_PAUSE_S, self._listen)
+                return
+            self._admit(sock, address[0])
+
+    def _admit(self, sock: socket.socket, host: str) -> None:
+        refused = self._admission.admit(host)
+        if refused is not None and self._admission.make_room(host, self._loop.time()):
+            refused = self._admission.admit(host)
+        if refused is not None:
+            self._refusals.incoming(host, None, "too many connections are not those of members")
+            sock.close()
+            return
+        try:
+            wire = self._wrap(sock, host)
+        except OSError:
+            self._admission.release(host)
+            return
+        self._arrived(Stranger(wire, self._admission))

@@ -1,0 +1,225 @@
+"""`cluster.links.Links` over sockets: puts the listener, the lanes and the credentials of a node together."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from pathlib import Path
+from typing import Final
+
+from rivven.audit.trail import AuditTrail
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Handler, Peer, Roster, Unreachable
+from rivven.config.models import Config
+from rivven.config.values import Address, parse_address
+from rivven.core.failures import address_failure
+from rivven.core.tasks import Tasks
+from rivven.peers.calls import Answerer, Caller
+from rivven.peers.certificates import node_key
+from rivven.peers.credentials import Credentials, LiveCredentials
+from rivven.peers.dialling import CONNECT_SECONDS, Lane, connect
+from rivven.peers.listening import LOGIN_SECONDS, PeerListener, Stranger
+from rivven.peers.login import Login, fingerprint_of
+from rivven.peers.refusals import Refusals
+from rivven.peers.wire import (
+    FRAME_BYTES_MAX,
+    GREET_FRAME_BYTES_MAX,
+    SILENT_TICKS,
+    TICK_S,
+    BadFrame,
+    Wire,
+    Wires,
+)
+from rivven.server.listener import bind_sockets
+
+_LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 3}
+"""Votes and heartbeats must not wait behind large frames. All other calls share lane 0."""
+
+
+class PeerNetwork:
+    """See `Links`. Raises StartFailed for a secret or certificate that cannot be used."""
+
+    def __init__(self, config: Config, config_path: Path | None, clock: Clock) -> None:
+        assert config.cluster is not None
+        self._settings = config.cluster.listener
+        self._data_dir = config.data_dir
+        self._clock = clock
+        self._credentials = LiveCredentials(config.cluster, config.node.id, config_path, clock)
+        self.address = self._settings.advertised or self._settings.bind
+        self._sockets: list[socket.socket] = []
+        self._listener: PeerListener | None = None
+        self._tasks = Tasks()
+        self._handlers: dict[int, Handler] = {}
+        self._lanes: dict[tuple[int, int], Lane] = {}
+        self._logins: dict[Caller | Answerer, Login] = {}
+        self._refusing: dict[int, str] = {}
+
+    def bind(self) -> None:
+        """Take the port. Raises StartFailed."""
+        try:
+            self._sockets = bind_sockets(self._settings.bind)
+        except OSError as error:
+            raise address_failure("cluster", self._settings.bind, error) from None
+        host, port = parse_address(self.address)
+        self.address = str(Address(host, port or self._sockets[0].getsockname()[1]))
+
+    def open(self, roster: Roster, tasks: Tasks, trail: AuditTrail) -> None:
+        """Load the node's key, accept connections and follow the secrets. Raises StartFailed."""
+        self._credentials.open(node_key(self._data_dir), trail, self._retire_outdated)
+        self._roster = roster
+        self._refusals = Refusals(trail, self._clock)
+        self._wires = Wires()
+        self._listener = PeerListener(self._sockets, self._wrap, self._arrived, self._refusals)
+        self._upkeep = [
+            tasks.spawn(self._credentials.follow(), "follow the cluster secrets"),
+            tasks.spawn(self._credentials.warn_of_expiry(), "end of the node's certificate"),
+        ]
+
+    async def close(self) -> None:
+        """End all calls and give up the port. It may be called at any stage of a start."""
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            listener.stop()
+        for sock in self._sockets:
+            sock.close()
+        if listener is not None:
+            self._wires.close()
+            for task in self._upkeep:
+                task.cancel()
+            await asyncio.wait(self._upkeep)
+            await self._tasks.cancel_all()
+
+    @property
+    def fingerprint(self) -> str:
+        return fingerprint_of(self._credentials.current.public_key)
+
+    @property
+    def secret_ids(self) -> tuple[str, ...]:
+        return tuple(self._credentials.secrets)
+
+    def derived_keys(self, purpose: bytes) -> dict[str, bytes]:
+        accepted = self._credentials.secrets
+        return {name: secret.key(b"rivven derived 1 " + purpose) for name, secret in accepted.items()}
+
+    def serve(self, call: Call, handler: Handler) -> None:
+        self._handlers[call] = handler
+
+    async def call(self, node_id: int, call: Call, request: Buffers, seconds: float) -> memoryview:
+        self._check_open()
+        return await self._lane(node_id, call).call(call, request, seconds)
+
+    def cast(self, node_id: int, call: Call, message: bytes) -> bool:
+        return self._listener is not None and self._lane(node_id, call).cast(call, message)
+
+    async def greet(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
+        self._check_open()
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        try:
+            async with asyncio.timeout_at(deadline):
+                caller = await self._connect(address, None)
+        except (OSError, ValueError, Unreachable) as error:
+            raise _unreachable(address, error) from None
+        try:
+            return caller.peer, await caller.call(Call.GREET, request, deadline - loop.time())
+        finally:
+            caller.wire.close("the greeting is over")
+
+    def refuses(self, node_id: int) -> bool:
+        return node_id in self._refusing and self._refusing[node_id] == self._roster.address_of(node_id)
+
+    def recheck(self) -> None:
+        for end, login in list(self._logins.items()):
+            if not login.greeting and (refusal := self._roster.refusal(end.peer)) is not None:
+                end.wire.close(refusal)
+
+    def _check_open(self) -> None:
+        if self._listener is None:
+            raise Unreachable("this node is starting or stopping")
+
+    def _lane(self, node_id: int, call: Call) -> Lane:
+        key = (node_id, _LANES.get(call, 0))
+        if key not in self._lanes:
+            self._lanes[key] = Lane(node_id, self._connect_member, self._tasks)
+        return self._lanes[key]
+
+    async def _connect_member(self, node_id: int) -> Caller:
+        address = self._roster.address_of(node_id)
+        if address is None:
+            raise Unreachable(f"the address of node {node_id} is not known")
+        try:
+            return await self._connect(address, node_id)
+        except (OSError, ValueError, Unreachable) as error:
+            self._refusing.pop(node_id, None)
+            if isinstance(error, ConnectionRefusedError):
+                self._refusing[node_id] = address
+            raise _unreachable(f"node {node_id} at {address}", error) from None
+
+    async def _connect(self, address: str, node_id: int | None) -> Caller:
+        sock, host = await connect(address)
+        own = self._credentials.current
+        wire = self._wires.wrap(sock, host, own.client_context, server_side=False)
+        if node_id is not None:
+            self._refusing.pop(node_id, None)
+            wire.silent_ticks_max = round(CONNECT_SECONDS / TICK_S)
+        login = Login(wire, own, self._roster, self._clock)
+        try:
+            async with asyncio.timeout(LOGIN_SECONDS):
+                caller = Caller(wire, await login.as_client(node_id))
+            self._enter(caller, login)
+        except BaseException as error:
+            wire.close("the login failed")
+            if isinstance(error, Unreachable):
+                self._refusals.outgoing(address, host, login.peer, error.message)
+            raise
+        return caller
+
+    def _wrap(self, sock: socket.socket, host: str) -> Wire:
+        return self._wires.wrap(sock, host, self._credentials.current.server_context, server_side=True)
+
+    def _arrived(self, stranger: Stranger) -> None:
+        self._tasks.spawn(self._admit(stranger, self._credentials.current), "login of another node")
+
+    async def _admit(self, stranger: Stranger, own: Credentials) -> None:
+        wire = stranger.wire
+        login = Login(wire, own, self._roster, self._clock)
+        try:
+            peer = await login.as_server()
+            self._enter(Answerer(wire, peer, self._handlers, self._tasks, greeting=login.greeting), login)
+            stranger.logged_in(greeting=login.greeting)
+        except Unreachable as error:
+            self._refusals.incoming(wire.host, login.peer, error.message)
+        except OSError:
+            pass  # Health checks connect and leave, and so do nodes that have given up waiting.
+        finally:
+            if not stranger.authenticated:
+                wire.close("the login failed")
+
+    def _enter(self, end: Caller | Answerer, login: Login) -> None:
+        """Register a connection that has logged in. Raises OSError if it has ended meanwhile."""
+        wire = end.wire
+        if wire.ended is not None:
+            raise wire.ended
+        wire.frame_bytes_max = GREET_FRAME_BYTES_MAX if login.greeting else FRAME_BYTES_MAX
+        wire.silent_ticks_max = SILENT_TICKS
+        wire.on_close.append(lambda: self._leave(end))
+        self._logins[end] = login
+        if not login.greeting:
+            self._refusing.pop(end.peer.node_id, None)
+        if not login.relies_on <= self._credentials.current.trusted:
+            end.retire()
+
+    def _leave(self, end: Caller | Answerer) -> None:
+        del self._logins[end]
+        if isinstance(end.wire.ended, BadFrame):
+            self._refusals.incoming(end.wire.host, end.peer, str(end.wire.ended))
+
+    def _retire_outdated(self) -> None:
+        for end, login in list(self._logins.items()):
+            if not login.relies_on <= self._credentials.current.trusted:
+                end.retire()
+
+
+def _unreachable(who: str, error: Exception) -> Unreachable:
+    kind = type(error) if isinstance(error, Unreachable) else Unreachable
+    return kind(f"{who}: {str(error) or 'it does not answer'}")

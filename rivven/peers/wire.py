@@ -1,0 +1,293 @@
+"""Frames on one TLS socket between two nodes.
+
+TLS runs on the socket itself, unlike that of clients. Nodes send full records, so memory buffers would save
+few system calls and add two copies. A frame is decrypted straight into the buffer that its receiver gets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import mmap
+import socket
+import ssl
+import struct
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from rivven.cluster.links import Buffers
+from rivven.protocol.buffers import LARGEST, SMALLEST, BufferPool
+
+HEADER: Final = struct.Struct(">IBHQ")
+"""The size of the body, the kind of the frame, a code, and the id of a call."""
+
+LOGIN, ALIVE, REQUEST, ANSWER, FAILED, UNSERVED, RETIRE = range(7)
+"""The kinds of frames. docs/formats.md describes them."""
+
+LOGIN_FRAME_BYTES_MAX: Final = 64 << 10
+GREET_FRAME_BYTES_MAX: Final = 1 << 20
+FRAME_BYTES_MAX: Final = 1 << 30
+
+TICK_S: Final = 0.25
+"""Silence is counted in ticks, so that a stall of this node's own loop is not blamed on the others."""
+
+ALIVE_TICKS: Final = 3
+SILENT_TICKS: Final = 12
+
+TURN_BYTES: Final = 2 << 20
+"""The most that is read or written in one turn of the loop: about 2 ms."""
+
+RECORD_BYTES: Final = 16 << 10
+"""The size of a full TLS record."""
+
+JOINED_BYTES: Final = 8 << 10
+"""Copying a smaller buffer costs less than the system call for a record of its own."""
+
+Receiver = Callable[[int, int, int, memoryview], None]
+"""Gets the kind, code, call id and body of a frame."""
+
+
+class BadFrame(OSError):
+    """The other end broke the rules of the protocol."""
+
+
+class Wire:
+    """Owns a connected socket. Its owner calls `tick` every TICK_S seconds."""
+
+    def __init__(self, sock: ssl.SSLSocket, host: str, pool: BufferPool) -> None:
+        self.host = host
+        self.frame_bytes_max = LOGIN_FRAME_BYTES_MAX
+        self.silent_ticks_max = SILENT_TICKS
+        self.unsent_bytes = 0
+        self.ended: OSError | None = None
+        self.on_close: list[Callable[[], None]] = []
+        self._socket = sock
+        self._descriptor = sock.fileno()
+        self._pool = pool
+        self._loop = asyncio.get_running_loop()
+        self._unsent: deque[memoryview] = deque()
+        self._blocked = False
+        self._header = memoryview(bytearray(HEADER.size))
+        self._arriving = self._header
+        self._filled = 0
+        self._receiver: Receiver | None = None
+        self._woken = asyncio.Event()
+        self._logged_in = False
+        self._silent_ticks = 0
+        self._idle_ticks = 0
+
+    async def handshake(self) -> bytes:
+        """Set up TLS, and return the verified certificate (DER) of the other end. Raises OSError."""
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while self.ended is None:
+            try:
+                self._socket.do_handshake()
+                return self._socket.getpeercert(binary_form=True) or b""
+            except ssl.SSLWantReadError:
+                self._loop.add_reader(self._descriptor, self._woken.set)
+            except ssl.SSLWantWriteError:
+                self._loop.add_writer(self._descriptor, self._woken.set)
+            self._woken.clear()
+            await self._woken.wait()
+            self._silent_ticks = 0
+            self._unwatch()
+        raise self.ended
+
+    async def receive(self) -> bytes:
+        """The next message of the login. Nothing behind it is read. Raises OSError."""
+        messages = []
+
+        def take(kind: int, code: int, call_id: int, body: memoryview) -> None:
+            if kind != LOGIN:
+                raise BadFrame("it sent a frame before its login")
+            messages.append(bytes(body))
+            self._receiver = None
+            self._loop.remove_reader(self._descriptor)
+            self._woken.set()
+
+        self._read_for(take)
+        while not messages:
+            if self.ended is not None:
+                raise self.ended
+            self._woken.clear()
+            await self._woken.wait()
+        return messages[0]
+
+    def listen(self, receiver: Receiver) -> None:
+        """The login is over: hand every further frame to `receiver`."""
+        self._logged_in = True
+        self._read_for(receiver)
+
+    def send(self, kind: int, code: int = 0, call_id: int = 0, body: Buffers = ()) -> bool:
+        """Queue a frame, whose buffers must not change any more. False if it is too large or too late."""
+        size = sum(map(len, body))
+        if size > self.frame_bytes_max or self.ended is not None:
+            return False
+        header = HEADER.pack(size, kind, code, call_id)
+        if size < RECORD_BYTES:
+            self._unsent.append(memoryview(b"".join((header, *body))))
+        else:
+            self._unsent.extend(_pieces((header, *body)))
+        self.unsent_bytes += HEADER.size + size
+        self._idle_ticks = 0
+        if not self._blocked:
+            self._write()
+        return True
+
+    def tick(self) -> None:
+        """Notice a silent connection, and keep this end from looking like one."""
+        self._silent_ticks += 1
+        self._idle_ticks += 1
+        if self._silent_ticks > self.silent_ticks_max:
+            self.close(TimeoutError("it does not answer"))
+        elif self._idle_ticks >= ALIVE_TICKS and self._logged_in and not self._unsent:
+            self.send(ALIVE)
+
+    def close(self, reason: OSError | str) -> None:
+        """Close at once. What is unsent is lost."""
+        if self.ended is not None:
+            return
+        self._unwatch()
+        self.ended = ConnectionError(reason) if isinstance(reason, str) else reason.with_traceback(None)
+        self._receiver = None
+        self._arriving = self._header
+        self._unsent.clear()
+        self._socket.close()
+        self._woken.set()
+        while self.on_close:
+            self.on_close.pop()()
+
+    def _unwatch(self) -> None:
+        if self.ended is None:  # Afterwards the number may belong to another socket.
+            self._loop.remove_reader(self._descriptor)
+            self._loop.remove_writer(self._descriptor)
+
+    def _read_for(self, receiver: Receiver) -> None:
+        if self.ended is None:
+            self._receiver = receiver
+            self._loop.add_reader(self._descriptor, self._read)
+            self._loop.call_soon(self._read)  # No event announces what TLS has decrypted already.
+
+    def _read(self) -> None:
+        read, budget = self._socket.read, TURN_BYTES
+        buffer, filled = self._arriving, self._filled
+        try:
+            while self._receiver is not None:
+                size = len(buffer)
+                while filled < size:
+                    if budget <= 0 and not self._socket.pending():
+                        return
+                    got: int = read(RECORD_BYTES, buffer[filled:])  # type: ignore[assignment]
+                    if not got:
+                        raise ConnectionError("it closed the connection")
+                    filled += got
+                    budget -= RECORD_BYTES
+                size, kind, code, call_id = HEADER.unpack(self._header)
+                filled = 0
+                if buffer is self._header:
+                    buffer = self._arriving = self._buffer(size)
+                else:
+                    body, buffer, self._arriving = buffer, self._header, self._header
+                    self._receiver(kind, code, call_id, body)
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            pass
+        except OSError as error:
+            self.close(error)
+        finally:
+            self._filled = filled
+            if budget < TURN_BYTES:
+                self._silent_ticks = 0
+
+    def _buffer(self, size: int) -> memoryview:
+        if size > self.frame_bytes_max:
+            raise BadFrame(f"it sent a frame of more than {self.frame_bytes_max} bytes")
+        if size < SMALLEST:
+            return memoryview(bytearray(size))
+        if size > LARGEST:  # These pages cost memory and time only when their bytes arrive.
+            return memoryview(mmap.mmap(-1, size, mmap.MAP_PRIVATE))
+        buffer = self._pool.take(size)
+        self._pool.give_back(buffer)  # The pool reuses it only after its last view is gone.
+        return memoryview(buffer)[:size]
+
+    def _write(self) -> None:
+        write, unsent, written = self._socket.write, self._unsent, 0
+        corked = self.unsent_bytes > RECORD_BYTES
+        if corked:
+            self._cork(True)
+        try:
+            while unsent and written < TURN_BYTES:
+                first = unsent[0]
+                sent = write(first)
+                written += sent
+                if sent < len(first):
+                    unsent[0] = first[sent:]
+                else:
+                    unsent.popleft()
+        except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            pass
+        except OSError as error:
+            self.close(error)
+            return
+        if corked:
+            self._cork(False)
+        self.unsent_bytes -= written
+        if unsent and not self._blocked:
+            self._loop.add_writer(self._descriptor, self._write)
+        elif self._blocked and not unsent:
+            self._loop.remove_writer(self._descriptor)
+        self._blocked = bool(unsent)
+
+    def _cork(self, on: bool) -> None:
+        """Let Linux collect records into full packets, so that the other end is not woken for each."""
+        if hasattr(socket, "TCP_CORK"):
+            with contextlib.suppress(OSError):
+                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, on)
+
+
+def _pieces(buffers: Buffers) -> Iterator[memoryview]:
+    """Views of the large buffers, and the small ones between them joined."""
+    small = bytearray()
+    for buffer in buffers:
+        if len(buffer) < JOINED_BYTES:
+            small += buffer
+            continue
+        if small:
+            yield memoryview(small)
+            small = bytearray()
+        yield memoryview(buffer)
+    if small:
+        yield memoryview(small)
+
+
+class Wires:
+    """All connections of a node, with their common timer and buffers."""
+
+    def __init__(self) -> None:
+        self._open: set[Wire] = set()
+        self._pool = BufferPool()
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+
+    def wrap(self, sock: socket.socket, host: str, context: ssl.SSLContext, *, server_side: bool) -> Wire:
+        """Take over a connected socket. Raises OSError."""
+        with sock:
+            if self._timer.cancelled():
+                raise ConnectionError("this node is stopping")
+            sock.setblocking(False)
+            wire = Wire(
+                context.wrap_socket(sock, server_side, do_handshake_on_connect=False), host, self._pool
+            )
+        self._open.add(wire)
+        wire.on_close.append(lambda: self._open.remove(wire))
+        return wire
+
+    def close(self) -> None:
+        """Close all, and make no more."""
+        self._timer.cancel()
+        for wire in list(self._open):
+            wire.close("this node is stopping")
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+        for wire in list(self._open):
+            wire.tick()
