@@ -32,6 +32,15 @@ class UnknownTopicOrPartition(RivvenError):
     code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
+class NotLeaderOrFollower(RivvenError):
+    """The partition exists, but the client has to ask another node."""
+
+    code = ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+    def __init__(self, message: str = "this broker does not lead the partition") -> None:
+        super().__init__(message)
+
+
 class CorruptMessage(RivvenError):
     """A batch whose CRC or framing is wrong."""
 

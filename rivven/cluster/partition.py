@@ -1,8 +1,7 @@
 """One partition as the API layer sees it: the log, its high watermark, its waiters, and append order.
 
-The high watermark follows a rule that is handed in, and the partition hands it on to the log. It never moves
-back while the log is online. `min.insync.replicas` is capped at the number of assigned replicas (not of live
-ones), so a single replica is enough.
+On a single node, records are committed as soon as its disk has them. In a cluster, the subclass
+`replication.replica.Replica` also waits for the other copies.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from uuid import UUID
 
+from rivven.cluster.metadata.rows import Row
 from rivven.cluster.waiting import Committed, CommitWaiters, FetchWaiter
 from rivven.errors import PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.partition_log import PartitionLog
@@ -46,7 +46,6 @@ class Partition:
     __slots__ = (
         "_commit_waiters",
         "_fetch_waiters",
-        "_replicated_end",
         "_slots",
         "deleted",
         "high_watermark",
@@ -57,28 +56,30 @@ class Partition:
         "topic_name",
     )
 
-    def __init__(
-        self,
-        topic_name: str,
-        topic_id: UUID,
-        index: int,
-        log: PartitionLog,
-        replicated_end: Callable[[LogStore], int],
-    ) -> None:
-        """`replicated_end` says up to which offset all replicas that count have the log."""
+    leads = True
+    row: Row | None = None
+    """The row by which it has its role. None on a single node."""
+    epoch_start = 0
+    """The log end when this node began to lead. A high watermark below it may be older than one that the
+    previous leader gave out."""
+
+    def __init__(self, topic_name: str, topic_id: UUID, index: int, log: PartitionLog) -> None:
         self.topic_name = topic_name
         self.topic_id = topic_id
         self.index = index
-        self.log = log
-        self._replicated_end = replicated_end
-        self.high_watermark = replicated_end(log)
-        log.high_watermark = lambda: self.high_watermark
         self.deleted = False
         self.offline_listener: Callable[[], None] | None = None
         """Called once when the log goes offline, which makes earlier answers about it stale."""
         self._commit_waiters: CommitWaiters | None = None
         self._fetch_waiters: set[FetchWaiter] | None = None
         self._slots: deque[AppendSlot] | None = None
+        self.attach(log)
+
+    def attach(self, log: PartitionLog) -> None:
+        """Become the owner of a log."""
+        self.log = log
+        self.high_watermark = log.acknowledgeable_end
+        log.high_watermark = lambda: self.high_watermark
         log.progress_listener = self._progressed
         log.failure_listener = self._taken_back
 
@@ -109,6 +110,16 @@ class Partition:
         if self.deleted:
             raise PartitionDeleted()
         self.log.usable()
+
+    def check_replicas(self) -> None:
+        """Raises NOT_ENOUGH_REPLICAS if acks=all cannot be met now. A partition's only replica is enough."""
+
+    def follower_end(self, node_id: int) -> int:
+        """Up to where a follower has stored the log, as far as its leader knows. -1 if that is unknown."""
+        return -1
+
+    async def wait_log_start(self, offset: int) -> None:
+        """Wait until the live synced followers have deleted all below `offset`. Raises RivvenError."""
 
     # -- appending -------------------------------------------------------------------------------------------
 
@@ -150,6 +161,10 @@ class Partition:
             self._commit_waiters = CommitWaiters()
         self._commit_waiters.add(last_offset, callback)
 
+    def when_stored(self, last_offset: int, callback: Committed) -> None:
+        """Call back when acks=1 may be answered for `last_offset`."""
+        self.when_committed(last_offset, callback)
+
     def add_fetch_waiter(self, waiter: FetchWaiter) -> None:
         """Wake this fetch at every move of the high watermark until removed."""
         if self._fetch_waiters is None:
@@ -173,7 +188,10 @@ class Partition:
         self._wake_fetches()
 
     def _progressed(self, log: LogStore) -> None:
-        end = self._replicated_end(log)
+        self._advance(log, log.acknowledgeable_end)
+
+    def _advance(self, log: LogStore, end: int) -> None:
+        """Raise the high watermark to `end`, and tell the waiters of that or of the log's failure."""
         moved = end > self.high_watermark
         if moved:
             self.high_watermark = end

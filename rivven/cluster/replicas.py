@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 from uuid import UUID
 
+from rivven.cluster.metadata.rows import Row
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.turns import pausing
-from rivven.errors import RivvenError
+from rivven.errors import NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.directory import LogDirectory
 from rivven.log.sealing import SegmentKeys
-from rivven.log.store import LogStore
 
 _log = logging.getLogger("rivven.replication")
 
@@ -38,6 +38,8 @@ class TopicView(Protocol):
     def internal(self) -> bool: ...
     @property
     def version(self) -> int: ...
+    @property
+    def rows(self) -> Sequence[Row]: ...
 
 
 class ImageView(Protocol):
@@ -45,6 +47,10 @@ class ImageView(Protocol):
 
     @property
     def topics_by_id(self) -> Mapping[UUID, TopicView]: ...
+    @property
+    def topics(self) -> Mapping[str, TopicView]: ...
+    @property
+    def version(self) -> int: ...
 
 
 class TopicKeys(SegmentKeys, Protocol):
@@ -55,30 +61,36 @@ class TopicKeys(SegmentKeys, Protocol):
         ...
 
 
-def _single_replica_end(log: LogStore) -> int:
-    """With one replica, records are committed as soon as its own disk has them."""
-    return log.acknowledgeable_end
-
-
 class _HostedTopic:
-    __slots__ = ("internal", "partitions", "topic_id", "version")
+    __slots__ = ("by_index", "internal", "partitions", "topic_id", "version")
 
     def __init__(self, topic: TopicView) -> None:
         self.topic_id = topic.topic_id
         self.internal = topic.internal
         self.version = -1
         self.partitions: list[Partition] = []
+        self.by_index: dict[int, Partition] = {}
+
+    def arrange(self) -> None:
+        self.partitions = [self.by_index[index] for index in sorted(self.by_index)]
 
 
 class Replicas:
     """Belongs to the event loop; creation and deletion of directories are serialised by one lock.
 
-    `keys` are None where nothing was ever encrypted.
+    `keys` are None where nothing was ever encrypted. With a `node_id`, only the partitions whose rows name
+    that node are hosted.
     """
 
     def __init__(
-        self, directory: LogDirectory, topic_defaults: Mapping[str, str], keys: TopicKeys | None = None
+        self,
+        directory: LogDirectory,
+        topic_defaults: Mapping[str, str],
+        keys: TopicKeys | None = None,
+        node_id: int | None = None,
     ) -> None:
+        self._node_id = node_id
+        self._image: ImageView | None = None
         self._directory = directory
         self._keys = keys
         self._defaults = topic_defaults
@@ -89,18 +101,44 @@ class Replicas:
         self._lock = asyncio.Lock()
         self.version = 0
         """Rises with every change of what `partition` finds or of a leader epoch: caches key on it."""
+        self.on_role: list[Callable[[Partition], None]] = []
+        """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
 
     # -- finding ---------------------------------------------------------------------------------------------
 
     def partition(self, topic: str, index: int) -> Partition | None:
         """The partition, or None when the topic or the index does not exist here."""
         hosted = self._topics.get(topic)
-        if hosted is None or not 0 <= index < len(hosted.partitions):
-            return None
-        return hosted.partitions[index]
+        return None if hosted is None else hosted.by_index.get(index)
+
+    def leader(self, topic: str, index: int) -> Partition:
+        """A partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION and NOT_LEADER_OR_FOLLOWER."""
+        hosted = self._topics.get(topic)
+        partition = None if hosted is None else hosted.by_index.get(index)
+        if partition is None:
+            raise self._not_here(topic, index)
+        if not partition.leads:
+            raise NotLeaderOrFollower
+        return partition
+
+    def readable(self, topic: str, index: int) -> Partition:
+        """Like `leader`, but the copy of a synced follower will do."""
+        partition = self.partition(topic, index)
+        if partition is None:
+            raise self._not_here(topic, index)
+        # A copy outside the synced set may hold records that an unclean election has given up.
+        if not partition.leads and (partition.row is None or self._node_id not in partition.row.synced):
+            raise NotLeaderOrFollower
+        return partition
+
+    def _not_here(self, name: str, index: int) -> RivvenError:
+        topic = None if self._image is None else self._image.topics.get(name)
+        if topic is not None and 0 <= index < len(topic.rows):
+            return NotLeaderOrFollower()
+        return UnknownTopicOrPartition()
 
     def partitions_of(self, topic: str) -> list[Partition]:
-        """All partitions of a topic in order, empty when unknown. The caller must not change the list."""
+        """The hosted partitions of a topic in order. The caller must not change the list."""
         hosted = self._topics.get(topic)
         return [] if hosted is None else hosted.partitions
 
@@ -131,6 +169,7 @@ class Replicas:
 
     async def sync_with(self, image: ImageView, topic_ids: Iterable[UUID] | None = None) -> None:
         """Create, grow, reconfigure and delete these topics, by default all, as the image has them."""
+        self._image = image
         topics = image.topics_by_id
         ids = list(self._unchecked.union(topic_ids) if topic_ids is not None else {**self._names, **topics})
         await self._prepare(
@@ -188,19 +227,25 @@ class Replicas:
         config = running_config(topic.configs, self._defaults)
         if hosted.partitions and hosted.version != topic.version:
             self._configure(hosted, config)
-        missing = range(len(hosted.partitions), topic.partitions)
+        missing = [index for index in self._wanted(topic) if index not in hosted.by_index]
         for index, log in zip(
             missing,
             await self._directory.open_partitions(topic.topic_id, missing, config),
             strict=True,
         ):
-            partition = Partition(topic.name, topic.topic_id, index, log, _single_replica_end)
+            partition = Partition(topic.name, topic.topic_id, index, log)
             partition.offline_listener = self._changed
-            hosted.partitions.append(partition)
+            hosted.by_index[index] = partition
+        hosted.arrange()
         hosted.version = topic.version
         self._topics[topic.name] = hosted
         self._names[topic.topic_id] = topic.name
         self.version += 1
+
+    def _wanted(self, topic: TopicView) -> Sequence[int]:
+        if self._node_id is None:
+            return range(topic.partitions)
+        return [index for index, row in enumerate(topic.rows) if self._node_id in row.replicas]
 
     def _changed(self) -> None:
         self.version += 1

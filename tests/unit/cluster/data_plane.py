@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 from uuid import UUID, uuid4
 
+from rivven.cluster.metadata.rows import Row
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas, TopicKeys
 from rivven.config.broker_settings import topic_defaults
@@ -46,11 +47,13 @@ class View:
     internal: bool = False
     version: int = 1
     topic_id: UUID = field(default_factory=uuid4)
+    rows: tuple[Row, ...] = ()
 
 
 @dataclass
 class Image:
     topics: dict[str, View]
+    version: int = 0
 
     @property
     def topics_by_id(self) -> dict[UUID, View]:
