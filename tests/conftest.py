@@ -6,6 +6,7 @@ A client that is not installed skips its tests with the reason; `RIVVEN_REQUIRE_
 from __future__ import annotations
 
 import gc
+import importlib.util
 import os
 import shutil
 from pathlib import Path
@@ -56,7 +57,10 @@ def pytest_collection() -> Any:
 @pytest.hookimpl(tryfirst=True)  # The marks must be there before `-m` selects by them.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     seen = set()
+    has_engine = importlib.util.find_spec("rivven_raft") is not None
     for item in items:
+        if not has_engine and item.get_closest_marker("cluster"):
+            item.add_marker(pytest.mark.skip("the Raft engine is not built (it needs cargo 1.85 or newer)"))
         function = item.nodeid.partition("[")[0]
         for mark in ("slow", "nightly"):
             if function in seen and item.get_closest_marker(f"{mark}_variants"):
@@ -85,7 +89,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     """Where every client has to be there, a skip is a failure that says what is missing."""
     report = yield
     required = os.environ.get("RIVVEN_REQUIRE_INTEROP") == "1"
-    if report.skipped and required and item.get_closest_marker("interop") and not hasattr(report, "wasxfail"):
+    needs_more = item.get_closest_marker("interop") or item.get_closest_marker("cluster")
+    if report.skipped and required and needs_more and not hasattr(report, "wasxfail"):
         reason = call.excinfo.value if call.excinfo else "skipped"
         report.outcome = "failed"
         report.longrepr = f"RIVVEN_REQUIRE_INTEROP=1 and this was skipped: {reason}"

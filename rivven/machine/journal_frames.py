@@ -119,6 +119,12 @@ def payload_of(records: Sequence[JournalRecord]) -> bytes:
     return b"".join(parts)
 
 
+def joined(payloads: Sequence[bytes]) -> bytes:
+    """One payload with the records of several."""
+    count = sum(_COUNT.unpack_from(payload)[0] for payload in payloads)
+    return b"".join([_COUNT.pack(count), *(memoryview(payload)[_COUNT.size :] for payload in payloads)])
+
+
 def records_of(payload: bytes) -> Iterator[JournalRecord]:
     """The records of a payload with a valid CRC. A wrong layout, which is our bug, raises struct.error."""
     (count,) = _COUNT.unpack_from(payload, 0)

@@ -230,6 +230,11 @@ class LocalJournal(Journal):
             self._committer.mark_dirty(self)
         return future
 
+    @property
+    def offline(self) -> bool:
+        """Whether every append fails until the journal is opened again. A full disk does not cause this."""
+        return self._failure is not None
+
     def begin_sync(self) -> SyncPlan:
         """A commit round takes over what is pending."""
         if self._switching or not self._pending:

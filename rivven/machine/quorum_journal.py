@@ -1,0 +1,53 @@
+"""Keeps the records of Raft's log in a `LocalJournal`, in atomic writes of any size.
+
+A write is one payload of the engine's records. A snapshot may be larger than a frame, so the payload is cut
+into pieces. Each piece is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write
+without its last piece was interrupted and never acknowledged, so it is skipped.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import cast
+
+from rivven.machine.journal import Journal, JournalCorrupt
+from rivven.machine.journal_frames import payload_of, records_of
+from rivven.machine.state_machine import JournalRecord
+
+PIECE_BYTES = 4 * 1024 * 1024
+FIRST, LAST = 1, 2
+
+Records = list[tuple[bytes, bytes]]
+
+
+def pieces(records: Records) -> Iterator[JournalRecord]:
+    """The pieces of one write. Each needs an append of its own."""
+    payload = payload_of(cast("list[JournalRecord]", records))
+    for start in range(0, len(payload), PIECE_BYTES):
+        end = start + PIECE_BYTES
+        flags = (FIRST if start == 0 else 0) | (LAST if end >= len(payload) else 0)
+        yield JournalRecord(bytes((flags,)), payload[start:end])
+
+
+async def load(journal: Journal) -> Records:
+    """Open the journal and return the records of all complete writes. Raises JournalCorrupt and OSError."""
+    records: list[JournalRecord] = []
+    parts: list[bytes] = []
+    async for key, value in journal.load():
+        if key is None or value is None or len(key) != 1 or key[0] > FIRST | LAST:
+            raise corrupt("a record is of a kind that this version does not know")
+        if key[0] & FIRST:
+            parts = []
+        parts.append(value)
+        if key[0] & LAST:
+            try:
+                records += records_of(b"".join(parts))
+            except struct.error as error:
+                raise corrupt(error) from error
+    return cast("Records", records)
+
+
+def corrupt(reason: object) -> JournalCorrupt:
+    """The error for a journal whose frames are intact, but whose content cannot be used."""
+    return JournalCorrupt(f"the quorum's journal cannot be used: {reason}")
