@@ -8,6 +8,7 @@ from typing import Any
 
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
@@ -36,7 +37,7 @@ def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decisio
     found: dict[str, Decision] = {}
 
     def follow(events: tuple[Any, ...]) -> None:
-        if any(isinstance(event, UserSettingsChanged | UserForgotten) for event in events):
+        if any(isinstance(event, UserSettingsChanged | UserForgotten | ImageReplaced) for event in events):
             look()
 
     def look() -> None:

@@ -25,6 +25,7 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.authorization import build_chain
 from rivven.app.broker_facts import broker_facts
+from rivven.app.engine import require_engine
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import open_groups
 from rivven.app.handlers import build_handlers
@@ -39,7 +40,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
-from rivven.core.failures import address_failure
+from rivven.core.failures import StartFailed, address_failure
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.http.metrics_server import MetricsServer
@@ -65,6 +66,7 @@ from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
+    from rivven.app.cluster import Cluster
     from rivven.keys.operations import KeyService
 
 
@@ -97,28 +99,55 @@ class Broker:
         self._auditing = Auditing(config, self._storage.files, self._clock, self._metrics)
         self._auditing.trail.scarce = self._storage.is_full
         self._tls = TlsMaterial(config, self._clock, self._metrics, self._auditing.trail)
+        self._cluster: Cluster | None = None
         self._ready = False
+        self.stopping = asyncio.Event()
+        self.failure: StartFailed | None = None
+        """Why the broker itself has set `stopping`."""
         self.start_lines: list[str] = []
         """What must be shown once: the development profile's first password."""
 
     # -- starting --------------------------------------------------------------------------------------------
 
-    async def start(self) -> None:
-        """Become ready. Raises StartFailed; then call `abort`."""
+    async def _open_metadata(self) -> MetadataService:
         config = self._config
         self._network.bind()
         self._bind_metrics()
         self._administration.bind()
-        directory = self._storage.open()
+        if config.cluster is None:
+            self._storage.open()
+        else:
+            require_engine()
+            from rivven.app.cluster import Cluster
+
+            trail = self._auditing.trail
+            self._cluster = Cluster(config, self._config_path, self._storage, trail, self._clock, self._fail)
+            await self._cluster.open_storage()
         await self._storage.open_keys(self._tasks)
         await self._auditing.start()
         audit_sessions(self._sessions, self._auditing.trail)
         if config.dev:
             ensure_dev_certificates(config, self._clock)
-        metadata = self._metadata = make_metadata(config, self._storage, self._clock, self._tasks)
-        await open_metadata(metadata, self._storage)
+        if self._cluster is None:
+            self._metadata = make_metadata(config, self._storage, self._clock, self._tasks)
+            await open_metadata(self._metadata, self._storage)
+        else:
+            self._metadata = await self._cluster.open_metadata()
+        return self._metadata
+
+    def _fail(self, failure: StartFailed) -> None:
+        self.failure = self.failure or failure
+        self.stopping.set()
+
+    async def start(self) -> None:
+        """Become ready. Raises StartFailed; then call `abort`."""
+        metadata = await self._open_metadata()
+        config, cluster, directory = self._config, self._cluster, self._storage.directory
+        assert directory is not None
         self._auditing.compare_head(metadata)
-        replicas = Replicas(directory, metadata.topic_defaults, self._storage.topic_keys)
+        replicas = Replicas(
+            directory, metadata.topic_defaults, self._storage.topic_keys, config.node.id if cluster else None
+        )
         self._replicas = replicas
         authentication = Authentication(
             config, metadata, self._clock, self._metrics, decoy_key(self._storage.secrets)
@@ -150,6 +179,9 @@ class Broker:
                 tasks=self._tasks,
                 metrics=self._metrics,
             )
+        if cluster is not None:
+            await cluster.replicate(metadata, replicas, self._metrics)
+            await cluster.register(self._network.endpoints(), self._administration.address, self._sessions)
         self._groups = await open_groups(metadata, replicas, self._clock, self._tasks)
         await self._auditing.connect_topics(metadata, replicas)
         authentication.start(self._sessions, self._tasks)
@@ -354,6 +386,7 @@ class Broker:
             "listeners": self._network.addresses(),
             "metrics": self._metrics_address,
             "admin": self._administration.address,
+            **({"peers": self._cluster.links.address} if self._cluster else {}),
         }
 
     def health(self) -> dict[str, object]:
@@ -367,13 +400,16 @@ class Broker:
 
     def ready(self) -> bool:
         """What /readyz says. A full disk does not matter, because reads and deletions still work."""
-        return self._ready and self._storage.online and not self._auditing.failed
+        serving = self._cluster is None or self._cluster.serving
+        return self._ready and serving and self._storage.online and not self._auditing.failed
 
     # -- stopping --------------------------------------------------------------------------------------------
 
     async def drain(self, deadline_s: float) -> bool:
         """Accept nothing new and finish requests; returns False when the deadline cut them short."""
         self._ready = False
+        if self._cluster is not None and self._cluster.membership is not None:
+            await self._cluster.membership.leave()
         listeners = self._network.listeners
         for listener in listeners:
             listener.stop_accepting()
@@ -410,6 +446,9 @@ class Broker:
             await self._api_tokens.close()
         if self._metadata is not None:
             await self._auditing.keep_head(self._metadata)
+        if self._cluster is not None:
+            await self._cluster.close()
+        elif self._metadata is not None:
             await self._metadata.close()
         await self._auditing.close()
         await self._client_workers.close()

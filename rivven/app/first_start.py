@@ -59,13 +59,18 @@ async def ensure_credentials(
     """Make sure somebody can log in; returns the lines to show at this start. Raises StartFailed."""
     if config.dev:
         return await _ensure_dev_admin(config, metadata, f"localhost:{port()}")
+    require_user(config, config_path, has_user=users.any)
+    return []
+
+
+def require_user(config: Config, config_path: Path | None, *, has_user: bool) -> None:
+    """Raises StartFailed if nobody could log in."""
     needs_user = any(listener.uses_sasl for listener in config.listeners)
     try:
-        require_credentials(users.any or not needs_user, config_path)
+        require_credentials(has_user or not needs_user, config_path)
     except NoCredentials as error:
         reason, _, command = str(error).partition("; ")
         raise StartFailed(reason, command, ExitCode.NO_CREDENTIALS) from None
-    return []
 
 
 def init(config: Config, name: str) -> FirstAdmin:

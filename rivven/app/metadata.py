@@ -14,7 +14,9 @@ from uuid import UUID
 from rivven.app.limiting import topic_names
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
-from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.service import MetadataRunner, MetadataService
 from rivven.cluster.metadata.topics import TopicEvent
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
@@ -25,10 +27,16 @@ from rivven.log.workers import WorkerPool
 from rivven.telemetry import Metrics
 
 
-def make_metadata(config: Config, storage: Storage, clock: Clock, tasks: Tasks) -> MetadataService:
-    """The service over the journal of an open storage; `open_metadata` starts it."""
+def new_machine(config: Config) -> MetadataMachine:
+    return MetadataMachine(BrokerValues(config.node.id, config.broker), topic_names(config))
+
+
+def make_metadata(
+    config: Config, storage: Storage, clock: Clock, tasks: Tasks, runner: MetadataRunner | None = None
+) -> MetadataService:
+    """The service over a cluster's runner, or else over the local journal, which `open_metadata` reads."""
     metadata = MetadataService(
-        storage.metadata_journal(),
+        runner or storage.metadata_journal(),
         clock,
         tasks,
         node_id=config.node.id,
@@ -88,20 +96,28 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
 
 
 @contextlib.asynccontextmanager
-async def offline_metadata(config: Config) -> AsyncIterator[MetadataService]:
-    """The metadata of a data directory no broker is using, for offline tools. Raises StartFailed."""
-    clock, tasks, workers = SystemClock(), Tasks(), WorkerPool()
-    storage = Storage(config, clock, Metrics(), workers)
-    metadata: MetadataService | None = None
+async def offline_storage(config: Config) -> AsyncIterator[tuple[Storage, Tasks]]:
+    """A data directory that no broker is using, with its keys, for offline tools. Raises StartFailed."""
+    tasks, workers = Tasks(), WorkerPool()
+    storage = Storage(config, SystemClock(), Metrics(), workers)
     try:
         storage.open()
         await storage.open_keys(tasks)
-        metadata = make_metadata(config, storage, clock, tasks)
-        await open_metadata(metadata, storage)
-        yield metadata
+        yield storage, tasks
     finally:
         await tasks.cancel_all()
-        if metadata is not None:
-            await metadata.close()
         await workers.close()
         await storage.close()
+
+
+@contextlib.asynccontextmanager
+async def offline_metadata(config: Config) -> AsyncIterator[MetadataService]:
+    """The metadata of a single node that is stopped. Raises StartFailed."""
+    async with offline_storage(config) as (storage, tasks):
+        metadata = make_metadata(config, storage, SystemClock(), tasks)
+        try:
+            await open_metadata(metadata, storage)
+            yield metadata
+        finally:
+            await tasks.cancel_all()
+            await metadata.close()

@@ -96,6 +96,11 @@ class Network:
         port: int = self._bound[0][1][0].getsockname()[1]
         return port
 
+    def endpoints(self) -> dict[str, tuple[str, int]]:
+        """What clients will be told, by listener. It is known before anything accepts."""
+        infos = [_info(settings, sockets) for settings, sockets in self._bound]
+        return {info.name: (info.advertised_host, info.advertised_port) for info in infos}
+
     def addresses(self) -> dict[str, str]:
         """The real address of each listener by name, as ``host:port``."""
         found = {}

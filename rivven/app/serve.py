@@ -62,7 +62,7 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
     broker = Broker(config, config_path=config_path)
-    stop = asyncio.Event()
+    stop = broker.stopping
     _install_signals(stop)
     try:
         started = await _start(broker, stop)
@@ -70,10 +70,11 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
         await broker.abort()
         raise
     if not started:
-        _log.info("stopped before the start was complete")
+        if broker.failure is None:
+            _log.info("stopped before the start was complete")
         _give_up_after(config.shutdown_timeout_secs)
         await broker.abort()
-        return ExitCode.OK
+        return _exit_code(broker)
     settle()
     for line in broker.start_lines:
         sys.stdout.write(line + "\n")
@@ -87,6 +88,12 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
         _log.warning("not everything in flight was finished in %s s", config.shutdown_timeout_secs)
     _give_up_after(config.shutdown_timeout_secs)
     await broker.close()
+    return _exit_code(broker)
+
+
+def _exit_code(broker: Broker) -> int:
+    if broker.failure is not None:
+        raise broker.failure
     return ExitCode.OK
 
 

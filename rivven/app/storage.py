@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -21,7 +22,7 @@ from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
 from rivven.log.files import OsFiles
-from rivven.log.identity import DirectoryRefused
+from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, become_member, lock_directory
 from rivven.log.reserve import DiskReserve, ReservedFiles
 from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
@@ -35,6 +36,7 @@ if TYPE_CHECKING:  # only an encrypted broker needs it
 
 
 METADATA_JOURNAL = "metadata.journal"
+QUORUM_JOURNAL = "quorum.journal"
 
 BOOTSTRAP_NAME = "encryption.key"
 """The same as `keys.bootstrap` says, which is not imported where nothing is encrypted."""
@@ -64,7 +66,23 @@ class Storage:
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
 
-    def open(self) -> LogDirectory:
+    @property
+    def is_new(self) -> bool:
+        return not os.path.exists(self._config.data_dir / IDENTITY_NAME)
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Create and hold the directory without opening it. Raises StartFailed."""
+        try:
+            lock = lock_directory(OsFiles(), str(self._config.data_dir))
+        except DirectoryRefused as error:
+            raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+        try:
+            yield
+        finally:
+            lock.release()
+
+    def open(self, cluster_id: str | None = None) -> LogDirectory:
         """Lock and open the directory. Raises StartFailed."""
         config = self._config
         try:
@@ -74,6 +92,7 @@ class Storage:
                 LoopThreads(asyncio.get_running_loop()),
                 self._clock,
                 node_id=config.node.id,
+                cluster_id=cluster_id,
                 limits=_limits(config),
                 events=self._metrics,
                 opener=WorkerBatchOpener(self._workers),
@@ -81,12 +100,15 @@ class Storage:
             )
         except DirectoryRefused as error:
             raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+        if self.is_member:
+            self.directory.become_replicated()
         return self.directory
 
     async def open_keys(self, tasks: Tasks) -> None:
         """Open the keys if there are any, before anything sealed is read. Raises StartFailed."""
         files, data_dir = self._private, self._config.data_dir
-        sealed = await asyncio.to_thread(is_sealed, self.files, f"{data_dir}/{METADATA_JOURNAL}")
+        journal = QUORUM_JOURNAL if self.is_member else METADATA_JOURNAL
+        sealed = await asyncio.to_thread(is_sealed, self.files, f"{data_dir}/{journal}")
         wanted = self._config.storage.encryption.enabled or sealed
         if not wanted and not files.exists(f"{data_dir}/{BOOTSTRAP_NAME}"):
             await asyncio.to_thread(self._refuse_if_sealed_before)
@@ -131,7 +153,13 @@ class Storage:
 
         Raises StartFailed if it is missing but partitions exist, since they would be removed as unknown.
         """
-        directory, encryption = self._opened(), self.encryption
+        directory = self._opened()
+        if self.is_member:
+            raise StartFailed(
+                f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
+                "start it with its section `cluster`; docs/cluster.md says what to do if the others are lost",
+                ExitCode.CLUSTER,
+            )
         path = f"{directory.path}/{METADATA_JOURNAL}"
         if not self.files.exists(path) and self.files.list(f"{directory.path}/{PARTITIONS_NAME}"):
             raise StartFailed(
@@ -139,6 +167,39 @@ class Storage:
                 "restore it from a backup: it says which topics they belong to",
                 ExitCode.STORAGE,
             )
+        return self._journal(path, may_be_new=False)
+
+    @property
+    def is_member(self) -> bool:
+        return self._opened().identity.member
+
+    def become_member(self) -> None:
+        """From here on the directory is never a single node again. Raises OSError."""
+        if not self.is_member:
+            directory = self._opened()
+            directory.identity = become_member(self.files, directory.path, directory.identity)
+            directory.become_replicated()
+
+    @property
+    def has_quorum_journal(self) -> bool:
+        return self.files.exists(f"{self._opened().path}/{QUORUM_JOURNAL}")
+
+    def quorum_journal(self) -> LocalJournal:
+        """This member's copy of the cluster's metadata log."""
+        return self._journal(
+            f"{self._opened().path}/{QUORUM_JOURNAL}", may_be_new=not self.has_quorum_journal
+        )
+
+    def remove_quorum_journal(self) -> None:
+        """A new member begins without votes and entries. Raises OSError."""
+        path = self._opened().path
+        for name in self.files.list(path):
+            if name.startswith(QUORUM_JOURNAL):
+                self.files.remove(f"{path}/{name}")
+        self.files.sync_directory(path)
+
+    def _journal(self, path: str, *, may_be_new: bool) -> LocalJournal:
+        directory, encryption = self._opened(), self.encryption
         if encryption is None:
             return LocalJournal(directory.files, path, directory.committer, directory.threads)
         return LocalJournal(
@@ -147,7 +208,7 @@ class Storage:
             directory.committer,
             directory.threads,
             encryption.journal_key(),
-            was_sealed=encryption.journal_was_sealed,
+            was_sealed=encryption.journal_was_sealed and not may_be_new,
         )
 
     async def metadata_opened(self) -> None:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
-from typing import Protocol
+from typing import Protocol, TypeVar
 
-from msgspec import Struct
+from msgspec import MsgspecError, Struct, msgpack
 
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+
+T = TypeVar("T")
 
 Buffers = Sequence[bytes | bytearray | memoryview]
 
@@ -43,6 +45,14 @@ class Unanswered(RivvenError):
     """The call may have arrived, but the connection or the time ended before its answer came."""
 
     code = ErrorCode.REQUEST_TIMED_OUT
+
+
+def decoded(body: memoryview, kind: type[T]) -> T:
+    """The MessagePack body of a call or an answer. Raises InvalidRequest."""
+    try:
+        return msgpack.decode(body, type=kind)
+    except MsgspecError as error:
+        raise InvalidRequest(f"a message of another node cannot be read: {error}") from None
 
 
 class Peer(Struct, frozen=True):

@@ -23,6 +23,7 @@ class ExitCode(IntEnum):
     STORAGE = 7
     KEYS = 8
     UNFINISHED = 9
+    CLUSTER = 10
     FORCED = 130
 
 

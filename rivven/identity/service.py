@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING, Any
 
 from rivven.clock import Clock
+from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import (
     DynamicUsers,
@@ -31,7 +32,7 @@ from rivven.telemetry import Metrics
 if TYPE_CHECKING:
     from rivven.identity.watched_users import UsersFile
 
-_OF_USERS = (ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
+_OF_USERS = (ImageReplaced, ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
 
 
 class Authentication:

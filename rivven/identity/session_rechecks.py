@@ -19,6 +19,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import (
     BrokerConfigsChanged,
     PartitionsAdded,
+    Placed,
     TopicConfigsChanged,
     TopicCreated,
     TopicDeleted,
@@ -41,6 +42,7 @@ _NOT_ABOUT_IDENTITY = (
     PartitionsAdded,
     TopicConfigsChanged,
     BrokerConfigsChanged,
+    Placed,
     AclsAdded,
     AclsRemoved,
     ProducerIdsReserved,

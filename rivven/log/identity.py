@@ -9,7 +9,7 @@ import errno
 import json
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from uuid import UUID
 
 from rivven.errors import StorageFailed
@@ -18,8 +18,10 @@ from rivven.log.files import NO_SPACE, Files, Lock
 
 IDENTITY_NAME = "identity.json"
 LOCK_NAME = "lock"
-FORMAT = 1
-"""The format version of the data directory. Raise it when older versions must not open the directory."""
+SINGLE_FORMAT = 1
+FORMAT = 2
+"""The format version of the data directory. Raise it when older versions must not open the directory.
+Only members of a cluster have format 2."""
 IDENTITY_BYTES_MAX = 65536
 """The file holds five short values."""
 
@@ -55,6 +57,7 @@ class Identity:
     cluster_id: str
     node_id: int
     directory_id: UUID
+    member: bool = False
 
 
 def lock_directory(files: Files, path: str) -> Lock:
@@ -104,6 +107,13 @@ def load_or_create(
     return found
 
 
+def become_member(files: Files, path: str, identity: Identity) -> Identity:
+    """Note durably that the directory belongs to a cluster from now on. Raises OSError."""
+    identity = replace(identity, member=True)
+    _write(files, f"{path}/{IDENTITY_NAME}", identity)
+    return identity
+
+
 def refusal(path: str, error: OSError) -> DirectoryRefused:
     """What an operating system error at start-up means."""
     reason = error.strerror or str(error)
@@ -140,7 +150,12 @@ def _read(files: Files, name: str) -> Identity | None:
                 f"{name} has format {version}, newer than {FORMAT}, the newest this version reads",
                 "start the version of the broker that wrote it, or a later one",
             )
-        return Identity(str(fields["cluster_id"]), int(fields["node_id"]), UUID(fields["directory_id"]))
+        return Identity(
+            str(fields["cluster_id"]),
+            int(fields["node_id"]),
+            UUID(fields["directory_id"]),
+            version > SINGLE_FORMAT,
+        )
     except (ValueError, KeyError, TypeError) as error:
         raise DirectoryRefused(
             f"{name} is damaged: {error!r}", "restore it from a backup; the data beside it is untouched"
@@ -149,7 +164,7 @@ def _read(files: Files, name: str) -> Identity | None:
 
 def _write(files: Files, name: str, identity: Identity) -> None:
     fields = {
-        "format": FORMAT,
+        "format": FORMAT if identity.member else SINGLE_FORMAT,
         "cluster_id": identity.cluster_id,
         "node_id": identity.node_id,
         "directory_id": str(identity.directory_id),

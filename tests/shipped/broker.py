@@ -133,7 +133,7 @@ class ShippedBroker:
         """Start without waiting; for measuring the start itself."""
         assert not self.running, "the broker runs already"
         if not self.admin.password:
-            self._first_credential()
+            self.make_first_credential()
         self._ready_path.unlink(missing_ok=True)
         self._choose_ports()
         command = [self.program, "server", "--config", self.config_path, "--ready-file", self._ready_path]
@@ -195,7 +195,7 @@ class ShippedBroker:
             else:
                 self.kill()  # what a test left behind may keep it from stopping, which would hide the failure
 
-    def _first_credential(self) -> None:
+    def make_first_credential(self) -> None:
         if self.data.exists() or _SEEN_BY_INIT & self._config.keys():
             self.init()
             return

@@ -39,6 +39,10 @@ FAMILIES: tuple[type[Family], ...] = (
 """Every kind of metadata, in the order of a snapshot."""
 
 
+class ImageReplaced:
+    """Tells listeners that a snapshot has replaced the image, so anything may be gone without an event."""
+
+
 class MetadataImage(Image):
     """May be read at any time on the event loop. An image that decides nothing needs no arguments."""
 

@@ -45,6 +45,11 @@ class Node(Struct, frozen=True, omit_defaults=True):
     defaults: dict[str, str] = {}
     """The topic defaults of its file that differ from the built-in ones."""
 
+    @property
+    def pinned(self) -> bool:
+        """Whether no other key may take its place. After a recovery that holds without a member id too."""
+        return bool(self.fingerprint and (self.member or self.software))
+
 
 def node_of(member: int) -> int:
     """The node id within a member id."""
@@ -171,7 +176,7 @@ class Nodes:
         old = self.by_id.get(node_id)
         if old is None and len(self.by_id) >= NODES_MAX:
             raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)
-        if old is not None and old.member and (old.epoch or old.fingerprint != command.fingerprint):
+        if old is not None and (old.epoch or (old.pinned and old.fingerprint != command.fingerprint)):
             raise RivvenError(
                 f"node {node_id} is a member already, with another data directory",
                 ErrorCode.DUPLICATE_BROKER_REGISTRATION,

@@ -18,7 +18,8 @@ from rivven.cluster.metadata import rows
 from rivven.cluster.metadata.assignment import check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
-from rivven.cluster.metadata.nodes import Node, NodeChanged, NodeRemoved, Nodes
+from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
+from rivven.cluster.metadata.nodes import ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
 from rivven.cluster.metadata.rows import NO_LEADER, Row, Rules, without
 from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
 from rivven.config.broker_settings import synonyms_of
@@ -26,6 +27,9 @@ from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
 
 PartitionId = tuple[UUID, int]
+
+RECOVERY_LEAP = 1_000_000
+"""A recovery skips this many epochs and blocks of producer ids, because lost entries may have used some."""
 
 
 class RegisterNode(Struct, frozen=True):
@@ -106,6 +110,12 @@ class Reassign(Struct, frozen=True):
     targets: tuple[tuple[PartitionId, tuple[int, ...] | None], ...]
 
 
+class RecoverCluster(Struct, frozen=True):
+    """This node goes on alone. The others may join again with their keys and their copies. Reply: None."""
+
+    node_id: int
+
+
 class SettleRows(Struct, frozen=True):
     """Look at all rows again, because settings have changed. Reply: None."""
 
@@ -124,6 +134,7 @@ class Placement:
         FailReplicas,
         ElectLeaders,
         Reassign,
+        RecoverCluster,
         SettleRows,
     )
 
@@ -149,14 +160,14 @@ class _Draft:
         self.image = image
         self.nodes = image.of(Nodes)
         self.topics = image.of(Topics)
-        self.node_event: NodeChanged | NodeRemoved | None = None
+        self.first_events: list[Any] = []
         self._alive, self._draining = self.nodes.alive, self.nodes.draining
         self._rows: dict[UUID, dict[int, Row]] = {}
         self._rules: dict[int, Rules] = {}
 
     def put_node(self, node: Node) -> None:
         own = {node.node_id}
-        self.node_event = NodeChanged(node)
+        self.first_events.append(NodeChanged(node))
         self._alive = self._alive | own if node.alive else self._alive - own
         self._draining = self._draining | own if node.draining else self._draining - own
 
@@ -198,7 +209,7 @@ class _Draft:
 
     def events(self) -> tuple[Any, ...]:
         placed = tuple(Placed(topic_id, tuple(changed.items())) for topic_id, changed in self._rows.items())
-        return placed if self.node_event is None else (self.node_event, *placed)
+        return (*self.first_events, *placed)
 
     def _rules_of(self, configs: Mapping[str, str]) -> Rules:
         if id(configs) not in self._rules:
@@ -276,8 +287,25 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         return rows.settled(rows.changed(row, replicas=replicas, adding=adding, removing=removing), rules)
 
     draft.put_node(replace(node, alive=False))
-    draft.node_event = NodeRemoved(node_id)
+    draft.first_events.append(NodeRemoved(node_id))
     draft.change_all(node_id, removed)
+
+
+def _recover(draft: _Draft, command: RecoverCluster) -> None:
+    nodes = draft.nodes
+    survivor = nodes.known(command.node_id)
+    draft.first_events += [
+        ClusterChanged(nodes.level, nodes.counter + RECOVERY_LEAP),
+        ProducerIdsReserved(draft.image.of(Identifiers).next_producer_id + 1000 * RECOVERY_LEAP),
+    ]
+    for node in nodes.by_id.values():
+        draft.put_node(replace(node if node is survivor else replace(node, member=0, epoch=0), alive=False))
+
+    def leaped(row: Row, _rules: Rules) -> Row:
+        epoch = row.leader_epoch + RECOVERY_LEAP
+        return rows.changed(replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch)
+
+    draft.change_all(None, leaped)
 
 
 def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
@@ -357,5 +385,6 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     FailReplicas: _fail_replicas,
     ElectLeaders: _elect,
     Reassign: _reassign,
+    RecoverCluster: _recover,
     SettleRows: lambda draft, _command: draft.change_all(None, rows.settled),
 }

@@ -9,7 +9,7 @@ import asyncio
 import base64
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.broker_values import BrokerValues
@@ -38,6 +38,20 @@ PRODUCER_IDS_PER_BLOCK = 1_000
 NULL_UUID = uuid.UUID(int=0)
 
 
+class MetadataRunner(Protocol):
+    """Drives the machine: `Runner` on a single node, and `membership.metadata_log` in a cluster."""
+
+    on_commit: list[Callable[[tuple[Any, ...]], None]]
+
+    @property
+    def committed(self) -> MetadataMachine: ...
+    @property
+    def applied_index(self) -> int: ...
+    def submit(self, command: Any) -> asyncio.Future[Any]: ...
+    async def start(self) -> None: ...
+    async def close(self) -> None: ...
+
+
 class MetadataService:
     """Belongs to the event loop.
 
@@ -47,7 +61,7 @@ class MetadataService:
 
     def __init__(
         self,
-        journal: Journal,
+        source: Journal | MetadataRunner,
         clock: Clock,
         tasks: Tasks,
         *,
@@ -61,13 +75,12 @@ class MetadataService:
         self._given_cluster_id = cluster_id
         self._entropy = entropy
         self._broker = BrokerValues(node_id, broker)
-        # The machine's own view of settings follows its speculative image, so it is another object.
-        self._runner: Runner[MetadataMachine] = Runner(
-            lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names),
-            journal,
-            clock,
-            tasks,
-        )
+        if isinstance(source, Journal):
+            # The machine's own view of settings follows its speculative image, so it is another object.
+            source = Runner(
+                lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names), source, clock, tasks
+            )
+        self._runner: MetadataRunner = source
         self.disk_is_full: Callable[[], bool] = lambda: False
         """Whether the disk is full, so that nothing may be created that needs more room."""
         self._ids = range(0)
@@ -87,8 +100,13 @@ class MetadataService:
 
     @property
     def image(self) -> MetadataImage:
-        """What is committed."""
+        """What is committed. In a cluster a snapshot replaces the object, so do not keep it."""
         return self._runner.committed.image
+
+    @property
+    def index(self) -> int:
+        """The index of the newest entry in `image`. In a cluster it means the same on every node."""
+        return self._runner.applied_index
 
     @property
     def topic_defaults(self) -> Mapping[str, str]:
@@ -140,15 +158,18 @@ class MetadataService:
             command = CreateTopic(
                 name, self.new_topic_id(), partitions, configs=tuple(configs.items()), internal=True
             )
-            topic = self._committed(await self.submit(command))
+            topic = await self._create_or_take(command)
         return topic
 
     async def create_default_topic(self, name: str) -> Topic:
         """Create a topic with the broker's defaults, or take the one that is there (auto-creation)."""
+        return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
+
+    async def _create_or_take(self, command: CreateTopic) -> Topic:
         try:
-            created = await self.submit(CreateTopic(name, self.new_topic_id(), DEFAULT))
+            created = await self.submit(command)
         except RivvenError as error:
-            existing = self.image.topics.get(name)
+            existing = self.image.topics.get(command.name)
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS or existing is None:
                 raise
             return existing

@@ -1,0 +1,270 @@
+"""Builds the parts of a broker that make it a node of a cluster. A single node never imports this.
+
+listen for peers -> ask for a place, or found -> read the metadata log -> ask whether the place still holds
+  -> vote and catch up -> (the broker opens its partitions) -> replicate -> register
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from rivven import __version__
+from rivven.app.cluster_setup import found
+from rivven.app.metadata import make_metadata, new_machine
+from rivven.app.storage import METADATA_JOURNAL, Storage
+from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
+from rivven.audit.trail import AuditTrail
+from rivven.clock import Clock
+from rivven.cluster.links import Call, Peer
+from rivven.cluster.membership.greeting import Greeter, failure_of
+from rivven.cluster.membership.member_file import MemberFile, MemberState
+from rivven.cluster.membership.metadata_log import MetadataLog
+from rivven.cluster.membership.roster import NodeList, NodeRoster, Standing
+from rivven.cluster.membership.service import NodeMembership
+from rivven.cluster.metadata.audit_heads import KeepAuditHead
+from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
+from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
+from rivven.cluster.metadata.placement import AlterSynced
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tokens import RecordTokenUses
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication.service import Replication
+from rivven.config.models import Config
+from rivven.config.topic_settings import TOPIC_DEFAULTS
+from rivven.config.values import Address
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.identity.sessions import Sessions
+from rivven.peers.network import PeerNetwork
+from rivven.telemetry import Metrics
+
+_log = logging.getLogger("rivven.cluster")
+
+_ROUTINE = (AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
+"""Commands that nodes send by themselves all day, and that grant nobody anything."""
+
+_SUBJECTS = ("name", "user", "token_id", "topic_id", "node_id", "fingerprint")
+"""The fields that say what a command is about. None of them is secret."""
+
+
+class Cluster:
+    """Every step of the start raises StartFailed. `failed` gets the reason if the node has to end later."""
+
+    def __init__(
+        self,
+        config: Config,
+        config_path: Path | None,
+        storage: Storage,
+        trail: AuditTrail,
+        clock: Clock,
+        failed: Callable[[StartFailed], None],
+    ) -> None:
+        assert config.cluster is not None
+        self._config = config
+        self._config_path = config_path
+        self._settings = settings = config.cluster
+        self._storage = storage
+        self._trail = trail
+        self._clock = clock
+        self._failed = failed
+        self._tasks = Tasks()
+        self.links = PeerNetwork(config, config_path, clock)
+        self.links.bind()
+        self._roster = NodeRoster(self.links.address, os.urandom(8).hex())
+        self._greeter = Greeter(
+            config.node.id, self._roster, self.links, settings.join, approve=settings.enrolment == "approve"
+        )
+        self._file: MemberFile | None = None
+        self._log: MetadataLog | None = None
+        self.membership: NodeMembership | None = None
+
+    async def open_storage(self) -> None:
+        """A new node must learn the cluster's id before its data directory gets an identity."""
+        storage, roster = self._storage, self._roster
+        if self._settings.join and storage.is_new:
+            with storage.locked():
+                self.links.open(roster, self._tasks, self._trail)
+                await self._greeter.enrol()
+            storage.open(roster.cluster_id)
+        else:
+            storage.open()
+            roster.cluster_id = storage.cluster_id
+            self.links.open(roster, self._tasks, self._trail)
+
+    async def open_metadata(self) -> MetadataService:
+        """Return the metadata once it has caught up with the leader."""
+        try:
+            file = await self._open_member_file()
+            log = await self._take_place(file)
+            await self._storage.metadata_opened()
+        except (RivvenError, OSError) as error:
+            raise self._storage_failure(str(error)) from None
+        metadata = make_metadata(self._config, self._storage, self._clock, self._tasks, log)
+        log.forwarded = self._audit_forwarded
+        await log.start()
+        self.membership = NodeMembership(
+            self._settings, file, self._roster, self._greeter, log, self.links, self._clock, self._failed
+        )
+        await self.membership.catch_up()
+        return metadata
+
+    async def _open_member_file(self) -> MemberFile:
+        storage, config, join = self._storage, self._config, self._settings.join
+        assert storage.directory is not None
+        file = self._file = MemberFile(storage.directory)
+        if not storage.is_member:
+            has_own = storage.files.exists(f"{config.data_dir}/{METADATA_JOURNAL}")
+            if not join or (has_own and join[0] == self.links.address):
+                await found(config, self._config_path, storage, file, self.links, self._clock)
+                _log.info("founding cluster %s; others join at %s", storage.cluster_id, self.links.address)
+            elif has_own:
+                raise StartFailed(
+                    f"{config.data_dir} has the data of a single node, which cannot join another cluster",
+                    "remove cluster.join to found a cluster with it, or join with an empty data directory",
+                    ExitCode.CLUSTER,
+                )
+        elif not storage.directory.was_clean:
+            file.state.clean = False
+        if file.state.counter and not storage.has_quorum_journal:
+            file.state.outdated = True
+        await file.save()
+        storage.become_member()
+        return file
+
+    async def _take_place(self, file: MemberFile) -> MetadataLog:
+        """Read the metadata log of this member, or begin an empty one as a new member."""
+        roster, greeter = self._roster, self._greeter
+        if file.state.member:
+            log = await self._read_log(file)
+            standing = await greeter.ask_standing()
+            greeter.raise_if_incompatible()
+            if standing is Standing.MEMBER:
+                return log
+            # A replaced node keeps its partitions. They are compared with the leader's, as any follower's.
+            file.state.outdated = True
+            if standing is Standing.REPLACED:
+                file.state = MemberState(clean=False)
+            await file.save()
+            if file.state.member:
+                raise failure_of(standing, self._config.node.id)
+            await log.close()
+            roster.use(file.state)
+        file.state.member = await greeter.enrol()
+        greeter.rewound = False
+        self._storage.remove_quorum_journal()
+        await file.save()
+        return await self._read_log(file)
+
+    async def _read_log(self, file: MemberFile) -> MetadataLog:
+        log = self._log = MetadataLog(
+            file.state.member,
+            self._storage.quorum_journal(),
+            partial(new_machine, self._config),
+            self.links,
+            self._clock,
+            self._log_failed,
+        )
+        await log.member.start()
+
+        def committed() -> NodeList:
+            nodes = log.committed.image.nodes
+            return NodeList(nodes.counter, log.applied_index, nodes.by_id)
+
+        self._roster.use(file.state)
+        self._roster.committed = committed
+        self.links.serve(Call.GREET, partial(self._greeter.answer, self._enrol))
+        return log
+
+    def _log_failed(self, reason: str) -> None:
+        assert self._log is not None
+        self._log.withdraw()
+        self._failed(self._storage_failure(reason))
+
+    def _storage_failure(self, reason: str) -> StartFailed:
+        return StartFailed(
+            f"this node's copy of the metadata cannot be used: {reason}",
+            f"mend the disk; or run `rivven cluster replace {self._config.node.id}` and join with an empty"
+            " data directory",
+            ExitCode.STORAGE,
+        )
+
+    async def replicate(self, metadata: MetadataService, replicas: Replicas, metrics: Metrics) -> None:
+        """Prepare to lead and to follow. Other nodes went on changing topics while the logs were opened."""
+        assert self.membership is not None
+        await replicas.reconfigure_all(metadata.topic_defaults, metadata.image)
+        await replicas.sync_with(metadata.image)
+        Replication(
+            replicas, metadata, self.membership, self.links, self._clock, self._tasks, metrics
+        ).start()
+
+    async def register(self, endpoints: dict[str, tuple[str, int]], admin: str, sessions: Sessions) -> None:
+        """Tell the cluster that this node serves. `admin` is the bound address of its Admin API."""
+        config, membership = self._config, self.membership
+        assert membership is not None
+        if admin:
+            host, _ = next(iter(endpoints.values()))
+            scheme = "http" if config.admin_tls is None else "https"
+            admin = f"{scheme}://{Address(host, int(admin.rpartition(':')[2]))}"
+        node = Node(
+            config.node.id,
+            self._roster.state.member,
+            self.links.fingerprint,
+            self.links.address,
+            endpoints=endpoints,
+            admin=admin,
+            rack=config.node.rack,
+            software=__version__,
+            levels=LEVELS,
+            defaults=dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()),
+        )
+        if self._settings.isolated == "stop":
+            reason = "this node is cut off from the cluster"
+            sessions.validators.append(lambda _subject, _credential: None if self.serving else reason)
+            membership.on_isolated.append(lambda: sessions.recheck_soon(reason))
+        await membership.register(node)
+
+    @property
+    def serving(self) -> bool:
+        return not (self._settings.isolated == "stop" and self.membership and self.membership.isolated)
+
+    async def _enrol(self, command: EnrolNode) -> Node:
+        assert self._log is not None
+        before = self._log.committed.image.nodes.by_id.get(command.node_id)
+        node: Node = await self._log.submit(command)
+        if node != before:
+            details: dict[str, Fact] = {"key": node.fingerprint, "address": node.address}
+            action, name = "join" if node.member else "ask-to-join", f"node:{node.node_id}"
+            self._trail.event(AuditEvent("cluster_change", action, name, principal=name, details=details))
+        return node
+
+    def _audit_forwarded(self, peer: Peer, command: Any, reply: Any) -> None:
+        """The client's node has recorded who asked. This line remains even if that node is not honest."""
+        if isinstance(command, _ROUTINE):
+            return
+        self._trail.event(
+            AuditEvent(
+                "cluster_change",
+                "forwarded",
+                f"command:{type(command).__name__}",
+                FAILURE if isinstance(reply, BaseException) else SUCCESS,
+                principal=f"node:{peer.node_id}",
+                client_ip=peer.host,
+                details={name: str(getattr(command, name)) for name in _SUBJECTS if hasattr(command, name)},
+            )
+        )
+
+    async def close(self) -> None:
+        if self.membership is not None:
+            await self.membership.close()
+        if self._log is not None:
+            await self._log.close()
+        await self.links.close()
+        await self._tasks.cancel_all()
+        if self._file is not None:
+            self._file.close()

@@ -1,0 +1,142 @@
+"""The two changes that a node makes to its metadata log alone: founding a cluster, and recovering one."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from rivven import __version__
+from rivven.app.first_start import require_user
+from rivven.app.metadata import make_metadata, new_machine, offline_storage, open_metadata
+from rivven.app.storage import Storage
+from rivven.clock import Clock, SystemClock
+from rivven.cluster.links import Links
+from rivven.cluster.membership.member_file import MemberFile, MemberState
+from rivven.cluster.metadata import records
+from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
+from rivven.cluster.metadata.nodes import Node, NodeChanged, member_of
+from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.cluster.metadata.rows import NO_LEADER, Row
+from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
+from rivven.cluster.replicas import Replicas
+from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError, StorageFailed
+from rivven.machine import member
+from rivven.machine.replicated import ReplicatedRunner
+
+
+async def found(
+    config: Config, config_path: Path | None, storage: Storage, file: MemberFile, links: Links, clock: Clock
+) -> None:
+    """Make a single node's metadata the first snapshot of a cluster. Until the caller has marked the
+    directory as a member's, a crash leaves the single node as it was."""
+    node_id, tasks = config.node.id, Tasks()
+    metadata = make_metadata(config, storage, clock, tasks)
+    try:
+        await open_metadata(metadata, storage)
+    finally:
+        await tasks.cancel_all()
+        await metadata.close()
+    image = metadata.image
+    if config.auth.users_file is None and not config.dev:
+        require_user(
+            config, config_path, has_user=image.has_credentials
+        )  # `init` works only on a single node.
+    assert storage.directory is not None
+    replicas = Replicas(storage.directory, metadata.topic_defaults, storage.topic_keys)
+    await replicas.sync_with(image)  # Recovery may raise leader epochs for the last time.
+    node = Node(
+        node_id, member_of(node_id, 1), links.fingerprint, links.address, epoch=1, software=__version__
+    )
+    image.apply(NodeChanged(node))
+    for topic in list(image.topics.values()):
+        epochs = {
+            partition.index: partition.log.leader_epoch for partition in replicas.partitions_of(topic.name)
+        }
+        rows = (
+            Row((node_id,), (node_id,), NO_LEADER, epochs.get(index, 0)) for index in range(topic.partitions)
+        )
+        image.apply(Placed(topic.topic_id, tuple(enumerate(rows))))
+    # All copies need the same topic defaults, so those of this node become those of the cluster.
+    own = dict(image.broker_configs.get(str(node_id), {}))
+    moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
+    image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
+    image.apply(BrokerConfigsChanged(str(node_id), own))
+    storage.remove_quorum_journal()
+    await member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
+    file.state = MemberState(node.member, counter=1)
+
+
+class Recovery(NamedTuple):
+    """What a recovery starts from. Changes of the metadata after `last_index` are lost."""
+
+    last_index: int
+    other_nodes: list[int]
+    without_synced_copy: list[str]
+    """Partitions that stay offline until another of their nodes returns, or until an unclean election."""
+
+
+def recover(config: Config, *, dry_run: bool) -> Recovery:
+    """Make a stopped node the only voter, after the majority was lost for good. Raises StartFailed."""
+    try:
+        return asyncio.run(_recover(config, dry_run))
+    except (RivvenError, OSError) as error:
+        hint = "mend that and run the command again, or recover another node"
+        raise StartFailed(f"the cluster was not recovered: {error}", hint, ExitCode.STORAGE) from None
+
+
+async def _recover(config: Config, dry_run: bool) -> Recovery:
+    async with offline_storage(config) as (storage, tasks):
+        assert storage.directory is not None
+        file = MemberFile(storage.directory)
+        try:
+            if not (storage.is_member and file.state.member and storage.has_quorum_journal):
+                raise StorageFailed(f"{config.data_dir} is not the data directory of a member")
+            if not dry_run:
+                file.state.outdated = True  # A node that is only half recovered must not start.
+                file.state.clean &= storage.directory.was_clean
+                await file.save()
+                await member.recover(storage.quorum_journal(), file.state.member)
+            recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run)
+            if not dry_run:
+                file.state.outdated = False
+                file.state.counter += 1 << 32  # Nodes that return may know a later state of this directory.
+                await file.save()
+            return recovery
+        finally:
+            file.close()
+
+
+async def _run_alone(
+    config: Config, storage: Storage, member_id: int, tasks: Tasks, dry_run: bool
+) -> Recovery:
+    node_id, failures = config.node.id, list[str]()
+    runner = ReplicatedRunner(partial(new_machine, config), SystemClock())
+    alone = member.Member(
+        member_id, storage.quorum_journal(), runner, tasks, lambda *_: False, failures.append
+    )
+    await alone.start()
+    try:
+        index = alone.status().last_index
+        if not dry_run:
+            async with asyncio.timeout(60):
+                while not runner.leads:
+                    if failures:
+                        raise StorageFailed(failures[0])
+                    alone.tick()
+                    await asyncio.sleep(0.01)
+                await runner.submit(RecoverCluster(node_id))
+    finally:
+        await alone.close()
+    image = runner.committed.image
+    elsewhere = [
+        f"{topic.name}-{number}"
+        for topic in image.topics.values()
+        for number, row in enumerate(topic.rows)
+        if node_id not in row.synced
+    ]
+    return Recovery(index, [other for other in image.nodes.by_id if other != node_id], elsewhere)

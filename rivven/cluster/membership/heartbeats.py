@@ -1,0 +1,125 @@
+"""Heartbeats go to all voters, so that a new metadata leader already knows who has been silent for how long.
+
+Their answers give this node a lease: for LEASE_SECONDS after a heartbeat that a majority has answered, no
+leader fences it. All times are monotonic, so a wrong clock changes nothing here.
+"""
+
+from __future__ import annotations
+
+import math
+
+from msgspec import Struct, msgpack
+
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.membership.member_file import Seen
+from rivven.cluster.membership.metadata_log import MetadataLog
+from rivven.cluster.membership.roster import NodeRoster, hello_of
+from rivven.cluster.metadata.nodes import node_of
+from rivven.core.tasks import Tasks
+from rivven.errors import InvalidRequest, RivvenError
+
+HEARTBEAT_SECONDS = 0.4
+LEASE_SECONDS = 1.0
+
+
+class Heartbeat(Struct, frozen=True):
+    """`applied` is the index that the sender's image has reached."""
+
+    epoch: int
+    counter: int
+    applied: int
+    now_ms: int
+    secret_ids: tuple[str, ...]
+
+
+class Answer(Struct, frozen=True):
+    """`confirmed` says that the metadata leader counts the sender as alive."""
+
+    counter: int
+    confirmed: bool
+
+
+class Heard(Struct):
+    """The newest heartbeat of a node."""
+
+    heartbeat: Heartbeat
+    at: float = 0.0
+    clock_offset_ms: int = 0
+    renewed: float = 0.0
+    """When it last showed that it keeps up with the metadata. Only that extends its session."""
+    target: int = 0
+    """The index that it has to reach for the next renewal."""
+
+
+class Heartbeats:
+    """Sends this node's heartbeats and notes those of others."""
+
+    def __init__(
+        self, log: MetadataLog, roster: NodeRoster, links: Links, clock: Clock, tasks: Tasks
+    ) -> None:
+        self._node_id = node_of(roster.state.member)
+        self._log = log
+        self._roster = roster
+        self._links = links
+        self._clock = clock
+        self._tasks = tasks
+        self.heard: dict[int, Heard] = {}
+        self.fencing: dict[int, int] = {}
+        """The node epoch that this leader is ending, by node."""
+        self.lease_end = -math.inf
+        self.highest_counter = 0
+        """The highest counter of this member that any voter knows."""
+        self._answered: dict[int, float] = {}
+        self._confirmed = -math.inf
+        links.serve(Call.HEARTBEAT, self._received)
+
+    def send(self, epoch: int, counter: int) -> None:
+        status = self._log.member.status()
+        voters = set(map(node_of, status.voters))
+        heartbeat = Heartbeat(
+            epoch, counter, self._log.applied_index, self._clock.now_ms(), self._links.secret_ids
+        )
+        # Somebody must remember the counter of a lone voter too.
+        for node in voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters:
+            self._tasks.spawn(self._send_to(node, heartbeat, voters), "heartbeat")
+
+    async def _send_to(self, node: int, heartbeat: Heartbeat, voters: set[int]) -> None:
+        sent = self._clock.monotonic()
+        if node == self._node_id:
+            answer = Answer(0, self._note(node, heartbeat))
+        else:
+            try:
+                request = [msgpack.encode(heartbeat)]
+                answer = decoded(
+                    await self._links.call(node, Call.HEARTBEAT, request, 2 * LEASE_SECONDS), Answer
+                )
+            except RivvenError:
+                return
+        self.highest_counter = max(self.highest_counter, answer.counter)
+        self._answered[node] = sent
+        if answer.confirmed:
+            self._confirmed = sent
+        times = sorted((self._answered.get(voter, -math.inf) for voter in voters), reverse=True)
+        self.lease_end = max(self.lease_end, min(self._confirmed, times[len(times) // 2]) + LEASE_SECONDS)
+
+    async def _received(self, peer: Peer, request: memoryview) -> Buffers:
+        heartbeat, hello, seen = decoded(request, Heartbeat), hello_of(peer), self._roster.state.seen
+        if refusal := self._roster.refusal(peer):  # Another process of this member may have overtaken it.
+            self._links.recheck()
+            raise InvalidRequest(refusal)
+        if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
+            seen[hello.member] = Seen(hello.process, heartbeat.counter)
+        return [msgpack.encode(Answer(seen[hello.member].counter, self._note(peer.node_id, heartbeat)))]
+
+    def _note(self, node_id: int, heartbeat: Heartbeat) -> bool:
+        node = self._log.committed.image.nodes.by_id.get(node_id)
+        if node is None or heartbeat.epoch < node.epoch:
+            return False
+        heard = self.heard.setdefault(node_id, Heard(heartbeat))
+        heard.heartbeat, heard.at = heartbeat, self._clock.monotonic()
+        heard.clock_offset_ms = heartbeat.now_ms - self._clock.now_ms()
+        if heartbeat.applied < heard.target:
+            return False
+        heard.renewed, heard.target = heard.at, self._log.applied_index
+        return self._log.runner.leads and node.alive and self.fencing.get(node_id) != heartbeat.epoch

@@ -1,0 +1,61 @@
+"""The file `member`: which member this data directory is, and a counter that shows whether it is current.
+
+A running node raises the counter every second, and sends it with its heartbeats once it is durable. The
+voters remember it. A directory with a lower counter than they know is a backup, a snapshot or a copy. It has
+forgotten votes and records that it acknowledged, so it must not take part.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from msgspec import Struct, json
+
+from rivven.log import framed_file
+from rivven.log.directory import LogDirectory
+from rivven.log.threads import on_worker
+
+MEMBER_NAME = "member"
+_MAGIC, _VERSION = b"RVNM", 1
+
+
+class Seen(NamedTuple):
+    """The highest counter of another member, and the process that sent it."""
+
+    process: str
+    counter: int
+
+
+class MemberState(Struct):
+    """The content of the file."""
+
+    member: int = 0
+    counter: int = 0
+    clean: bool = True
+    """False from a crash until the cluster has been told of it."""
+    outdated: bool = False
+    """Stays set once another node has said so, because that node may be down at the next start."""
+    seen: dict[int, Seen] = {}
+
+
+class MemberFile:
+    """Reads the file, which blocks. Raises OSError, or StorageFailed if it is damaged."""
+
+    def __init__(self, directory: LogDirectory) -> None:
+        self._directory = directory
+        self._path = f"{directory.path}/{MEMBER_NAME}"
+        found = framed_file.read(directory.files, self._path, _MAGIC, _VERSION)
+        self.state = MemberState() if found is None else json.decode(found[1], type=MemberState)
+        self.durable_counter = self.state.counter
+        self._worker = directory.threads.worker("member")  # Commit rounds must not wait for this file.
+
+    async def save(self) -> None:
+        """Raises OSError."""
+        counter, content = self.state.counter, framed_file.encode(_MAGIC, _VERSION, json.encode(self.state))
+        write = partial(framed_file.replace, self._directory.files, self._path, content)
+        await on_worker(self._directory.threads, self._worker, write)
+        self.durable_counter = counter
+
+    def close(self) -> None:
+        self._worker.close()

@@ -1,0 +1,279 @@
+"""The metadata log that all nodes share: Raft's messages over the links, and commands on their way to its
+leader.
+
+A command is sent again only if it certainly did not happen. Its reply is given once this node's own image
+has the change, so a client finds what it was told in its next request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from msgspec import msgpack
+
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Links, Peer, Unreachable, decoded
+from rivven.cluster.membership.roster import hello_of
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.forwarding import pack, unpack
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.placement import RemoveNode
+from rivven.cluster.metadata.topics import TopicDeleted
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.local_journal import LocalJournal
+from rivven.machine.member import Member
+from rivven.machine.replicated import NotLeading, OutcomeUnknown, ReplicatedRunner
+
+_log = logging.getLogger("rivven.cluster")
+
+TICK_SECONDS = 0.05
+PATIENCE_SECONDS = 10.0
+"""How long a command waits while nothing is committed. That is several elections."""
+SNAPSHOT_SECONDS = 120.0
+COMMANDS_PER_CALL = 200
+
+
+class _Waiting(NamedTuple):
+    command: Any
+    future: asyncio.Future[Any]
+    since: float
+
+
+class MetadataLog:
+    """Implements `metadata.service.MetadataRunner`. `failed` gets the reason if the log has stopped."""
+
+    def __init__(
+        self,
+        member: int,
+        journal: LocalJournal,
+        new_machine: Callable[[], MetadataMachine],
+        links: Links,
+        clock: Clock,
+        failed: Callable[[str], None],
+    ) -> None:
+        self._links = links
+        self._clock = clock
+        self._tasks = Tasks()
+        self._new_machine = new_machine
+        self._version = 0
+        self.runner = ReplicatedRunner(self._machine, clock)
+        self.on_commit = self.runner.on_commit
+        self.on_commit.append(self._note_version)
+        self.runner.on_restore.append(self._restored)
+        self.member = Member(member, journal, self.runner, self._tasks, self._send, failed)
+        self.forwarded: Callable[[Peer, Any, Any], None] = lambda peer, command, reply: None
+        """Is told each command that this node has decided for another."""
+        self.patience = PATIENCE_SECONDS
+        self._queue: deque[_Waiting] = deque()
+        self._queued = asyncio.Event()
+        self._progress = 0.0
+        self._taking_part = self._closed = False
+
+    @property
+    def committed(self) -> MetadataMachine:
+        return self.runner.committed
+
+    @property
+    def applied_index(self) -> int:
+        return self.runner.applied_index
+
+    @property
+    def leader(self) -> int:
+        """The id of the node that leads, or -1."""
+        return node_of(self.member.leader) if self.member.leader else -1
+
+    async def start(self) -> None:
+        """Begin to vote and to follow. Before this, `member.start` has only read the journal."""
+        self._taking_part = True
+        self._note_version(())
+        self._links.serve(Call.STEP, self._stepped)
+        self._links.serve(Call.SNAPSHOT, self._snapshot_received)
+        self._links.serve(Call.SUBMIT, self._submitted)
+        self._tasks.spawn(self._tick(), "ticks of the metadata log")
+        self._tasks.spawn(self._forward(), "commands for the metadata leader")
+
+    def withdraw(self) -> None:
+        """Neither vote nor send anything from now on."""
+        self._taking_part = False
+        self.patience = 0
+
+    async def close(self) -> None:
+        if not self._closed:
+            self._closed = True
+            self.withdraw()
+            await self.member.close()
+            await self._tasks.cancel_all()
+
+    def _machine(self) -> MetadataMachine:
+        machine = self._new_machine()
+        machine.image.version = self._version  # Caches key on versions, so a new image must not repeat one.
+        return machine
+
+    def _note_version(self, _events: tuple[Any, ...]) -> None:
+        self._version = self.committed.image.version
+
+    def _restored(self, old: MetadataMachine) -> None:
+        image = self.committed.image
+        gone = map(TopicDeleted, old.image.topics_by_id.keys() - image.topics_by_id.keys())
+        events = (ImageReplaced(), *gone, *image.events())
+        for listener in self.on_commit:
+            listener(events)
+
+    # -- Raft's messages -------------------------------------------------------------------------------------
+
+    async def _tick(self) -> None:
+        leader = -1
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            self.member.tick()
+            if self.leader not in (leader, -1):
+                leader = self.leader
+                _log.info("node %d leads the metadata", leader)
+
+    def _send(self, member: int, message: bytes, is_snapshot: bool) -> bool:
+        if self._taking_part and is_snapshot:
+            self._tasks.spawn(self._send_snapshot(member, message), "send a snapshot of the metadata")
+            return True
+        return self._taking_part and self._links.cast(node_of(member), Call.STEP, message)
+
+    async def _send_snapshot(self, member: int, message: bytes) -> None:
+        try:
+            await self._links.call(node_of(member), Call.SNAPSHOT, [message], SNAPSHOT_SECONDS)
+        except RivvenError:
+            self.member.snapshot_sent(member, False)
+        else:
+            self.member.snapshot_sent(member, True)
+
+    def _stepped(self, peer: Peer, message: memoryview) -> None:
+        if self._taking_part:
+            self.member.receive(hello_of(peer).member, bytes(message))
+
+    async def _snapshot_received(self, peer: Peer, message: memoryview) -> Buffers:
+        self._stepped(peer, message)
+        return []
+
+    # -- commands --------------------------------------------------------------------------------------------
+
+    def submit(self, command: Any) -> asyncio.Future[Any]:
+        """Fails with NOT_CONTROLLER if nothing happened, or REQUEST_TIMED_OUT if that is unknown."""
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        if self._taking_part and self.patience:
+            self._queue.append(_Waiting(command, future, self._clock.monotonic()))
+            self._queued.set()
+        else:
+            future.set_exception(NotLeading("this node is starting or stopping"))
+        return future
+
+    async def _forward(self) -> None:
+        """One batch is under way at a time, which keeps the commands in order."""
+        queue = self._queue
+        while True:
+            if not queue:
+                self._queued.clear()
+                await self._queued.wait()
+            batch = [queue.popleft() for _ in range(min(len(queue), COMMANDS_PER_CALL))]
+            batch = [waiting for waiting in batch if not waiting.future.done()]
+            replies = await self._attempt([waiting.command for waiting in batch]) if batch else []
+            again = []
+            for waiting, reply in zip(batch, replies, strict=True):
+                if isinstance(reply, RivvenError) and reply.code is ErrorCode.NOT_CONTROLLER:
+                    if self._clock.monotonic() < max(waiting.since, self._progress) + self.patience:
+                        again.append(waiting)
+                        continue
+                    reply = NotLeading("nothing can be changed now: most voters cannot be reached")
+                if not waiting.future.done():
+                    failed = isinstance(reply, BaseException)
+                    (waiting.future.set_exception if failed else waiting.future.set_result)(reply)
+            if again:
+                queue.extendleft(reversed(again))
+                await asyncio.sleep(TICK_SECONDS)
+
+    async def _attempt(self, commands: list[Any]) -> Sequence[Any]:
+        leader, began = self.leader, self._clock.monotonic()
+        work = self._tasks.spawn(self._ask(leader, commands), "ask the metadata leader")
+        last_led = began
+        while not (await asyncio.wait([work], timeout=TICK_SECONDS))[0]:
+            now = self._clock.monotonic()
+            last_led = now if self.leader in (leader, -1) else last_led
+            # A leader that has handed over answers soon. One that hangs must not hold up later commands.
+            if now > min(began + self.patience, last_led + 10 * TICK_SECONDS):
+                work.cancel()
+                return [_unknown()] * len(commands)
+        return [work.exception()] * len(commands) if work.exception() else work.result()
+
+    async def _ask(self, leader: int, commands: list[Any]) -> Sequence[Any]:
+        if self.runner.leads:
+            replies = await self._decide(commands)
+        elif leader in (-1, self.committed.image.broker.node_id):
+            return [NotLeading()] * len(commands)
+        else:
+            request = msgpack.encode([pack(command) async for command in pausing(commands)])
+            try:
+                answer = await self._links.call(leader, Call.SUBMIT, [request], PATIENCE_SECONDS)
+                index, packed = decoded(answer, tuple[int, list[bytes]])
+                replies = [unpack(reply) async for reply in pausing(packed)]
+                await self.runner.reached(index)
+            except RivvenError as error:
+                return [NotLeading() if isinstance(error, Unreachable) else _unknown()] * len(commands)
+        if getattr(replies[0], "code", None) is not ErrorCode.NOT_CONTROLLER:
+            self._progress = self._clock.monotonic()
+        return replies
+
+    async def _decide(self, commands: Sequence[Any]) -> list[Any]:
+        """The reply or the error of each command. An error in the place of a command is its own reply."""
+        futures: list[asyncio.Future[Any]] = []
+        async for command in pausing(commands):
+            refusal = command if isinstance(command, RivvenError) else self._would_lose_quorum(command)
+            if refusal is None:
+                futures.append(self.runner.submit(command))
+            else:
+                futures.append(asyncio.get_running_loop().create_future())
+                futures[-1].set_result(refusal)
+        return await asyncio.gather(*futures, return_exceptions=True)
+
+    def _would_lose_quorum(self, command: Any) -> RivvenError | None:
+        """A removed node is cut off at once, so the other voters must be able to vote it out without it."""
+        if not isinstance(command, RemoveNode):
+            return None
+        status = self.member.status()
+        if status.changing:
+            return NotLeading()
+        voters = set(map(node_of, status.voters))
+        others = voters & self.committed.image.nodes.alive - {command.node_id}
+        if command.node_id in voters and 2 * len(others) <= len(voters):
+            return InvalidRequest(
+                f"without node {command.node_id} the voters have no majority; drain it, or start the others"
+            )
+        if command.node_id == self.leader:
+            self.member.transfer_to(next(voter for voter in status.voters if node_of(voter) in others))
+            return NotLeading()
+        return None
+
+    async def _submitted(self, peer: Peer, request: memoryview) -> Buffers:
+        commands = []
+        async for packed in pausing(decoded(request, list[bytes])):
+            try:
+                commands.append(unpack(packed))
+            except RivvenError as error:
+                commands.append(error)
+        # A sender that hangs up must not keep its commands out of the audit trail.
+        return await asyncio.shield(self._tasks.spawn(self._decide_for(peer, commands), "forwarded commands"))
+
+    async def _decide_for(self, peer: Peer, commands: list[Any]) -> Buffers:
+        packed = []
+        async for command, reply in pausing(zip(commands, await self._decide(commands), strict=True)):
+            if not isinstance(reply, NotLeading):
+                self.forwarded(peer, command, reply)
+            packed.append(pack(reply))
+        return [msgpack.encode((self.applied_index, packed))]
+
+
+def _unknown() -> OutcomeUnknown:
+    return OutcomeUnknown("the metadata leader did not answer; the change may or may not have been made")

@@ -1,0 +1,112 @@
+"""Decides which peers are members, from the newest list of nodes that this node has.
+
+That list is normally the image's. A node that was away may not know the present leader, and would refuse the
+very entries that name it, so it also takes a newer list from a member that it does know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+
+from msgspec import MsgspecError, Struct, msgpack
+
+from rivven.cluster.links import Peer
+from rivven.cluster.membership.member_file import MemberState
+from rivven.cluster.metadata.nodes import Node
+
+
+class Hello(Struct, frozen=True):
+    """What a node says at each login. `counter` is that of its member file when `process` started."""
+
+    member: int = 0
+    address: str = ""
+    process: str = ""
+    counter: int = 0
+
+
+class NodeList(Struct, frozen=True):
+    """The nodes at one index of the metadata log. `counter` is that of `Nodes`."""
+
+    counter: int = 0
+    index: int = 0
+    nodes: dict[int, Node] = {}
+
+
+class Standing(Enum):
+    """What a peer is to the cluster. The values are sent, so they never change."""
+
+    MEMBER = "a member"
+    UNKNOWN = "not known here"
+    WAITING = "waiting for approval"
+    OUTDATED = "a backup or a copy of a member's data directory"
+    REPLACED = "replaced"
+    REMOVED = "no longer a member"
+
+
+def hello_of(peer: Peer) -> Hello:
+    try:
+        return msgpack.decode(peer.hello, type=Hello)
+    except MsgspecError:
+        return Hello()
+
+
+class NodeRoster:
+    """Implements `links.Roster`."""
+
+    def __init__(self, address: str, process: str) -> None:
+        self.cluster_id = ""
+        self.state = MemberState()
+        self.committed: Callable[[], NodeList] = NodeList
+        self._hello = Hello(0, address, process)
+        self._told = NodeList()
+        self._addresses: dict[int, tuple[int, str]] = {}
+        """Where members said they are, with the node epoch known then. A new registration replaces it."""
+
+    def use(self, state: MemberState) -> None:
+        """Be this member from now on."""
+        self.state = state
+        self._hello = Hello(state.member, self._hello.address, self._hello.process, state.counter)
+
+    @property
+    def newest(self) -> NodeList:
+        return max(self.committed(), self._told, key=_age)
+
+    def learn(self, told: NodeList) -> None:
+        self._told = max(self._told, told, key=_age)
+
+    def hello(self) -> bytes:
+        return msgpack.encode(self._hello)
+
+    def address_of(self, node_id: int) -> str | None:
+        node = self.newest.nodes.get(node_id)
+        if node is None or not node.member:
+            return None
+        epoch, address = self._addresses.get(node.member, (-1, ""))
+        return address if epoch >= node.epoch else node.address
+
+    def refusal(self, peer: Peer) -> str | None:
+        standing = self.standing(peer)
+        return None if standing is Standing.MEMBER else f"node {peer.node_id} is {standing.value}"
+
+    def standing(self, peer: Peer, *, outdated: bool = False) -> Standing:
+        """`outdated` says that the peer admits to it."""
+        hello, known = hello_of(peer), self.newest
+        if not hello.member or hello.member >> 32 > known.counter:
+            return Standing.UNKNOWN
+        node, seen = known.nodes.get(peer.node_id), self.state.seen.get(hello.member)
+        if node is None or node.member not in (0, hello.member):
+            return Standing.REMOVED
+        if node.fingerprint != peer.fingerprint:
+            return Standing.OUTDATED if node.fingerprint else Standing.REPLACED
+        if outdated or (seen is not None and seen.process != hello.process and hello.counter < seen.counter):
+            return Standing.OUTDATED
+        if not node.member:
+            return Standing.REPLACED
+        self._addresses[node.member] = (node.epoch, hello.address)
+        return Standing.MEMBER
+
+
+def _age(nodes: NodeList) -> tuple[int, int]:
+    """The counter comes first, because a recovery raises it while the index may fall."""
+    return nodes.counter, nodes.index

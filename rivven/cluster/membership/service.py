@@ -1,0 +1,208 @@
+"""This node as a member: it registers, stays alive, notices when it has lost its place, and leaves."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec import msgpack
+
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
+from rivven.cluster.membership.greeting import ANSWER_SECONDS, Greeter, failure_of, raise_if_final
+from rivven.cluster.membership.heartbeats import HEARTBEAT_SECONDS, Heartbeats
+from rivven.cluster.membership.member_file import MemberFile
+from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
+from rivven.cluster.membership.roster import NodeRoster, Standing
+from rivven.cluster.membership.supervisor import Supervisor
+from rivven.cluster.metadata.commands import InitialiseCluster
+from rivven.cluster.metadata.nodes import Node, NodeEvent, node_of
+from rivven.cluster.metadata.placement import FenceNode, RegisterNode
+from rivven.config.cluster import ClusterConfig
+from rivven.core.failures import StartFailed
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+
+_log = logging.getLogger("rivven.cluster")
+
+COUNTER_SECONDS = 1.0
+ISOLATED_SECONDS = 10.0
+LEAVE_SECONDS = 3.0
+"""How long a node that stops waits for the metadata leader. The last nodes of a cluster have none."""
+
+
+class NodeMembership:
+    """Implements `links.Membership`. `failed` gets the reason when the process has to end."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        file: MemberFile,
+        roster: NodeRoster,
+        greeter: Greeter,
+        log: MetadataLog,
+        links: Links,
+        clock: Clock,
+        failed: Callable[[StartFailed], None],
+    ) -> None:
+        self.node_id = node_of(file.state.member)
+        self.epoch = 0
+        self.on_registered: list[Callable[[], None]] = []
+        self.isolated = False
+        """Whether this node has had no lease for ISOLATED_SECONDS, so that it may have missed revocations."""
+        self.on_isolated: list[Callable[[], object]] = []
+        self._file = file
+        self._roster = roster
+        self._greeter = greeter
+        self._log = log
+        self._links = links
+        self._clock = clock
+        self._failed = failed
+        self._tasks = Tasks()
+        self._registration = Tasks()
+        self._leaving = False
+        self._alive = log.committed.image.nodes.alive
+        self._heartbeats = Heartbeats(log, roster, links, clock, self._tasks)
+        self._supervisor = Supervisor(config, log, self._heartbeats, greeter, links, clock, self._tasks)
+        log.on_commit.append(self._committed)
+        links.serve(Call.QUORUM, self._describe)
+        self._tasks.spawn(self._watch_standing(), "this node's standing")
+
+    @property
+    def leased(self) -> bool:
+        return self._clock.monotonic() < self._heartbeats.lease_end
+
+    @property
+    def controller(self) -> int:
+        return self._log.leader
+
+    async def quorum(self) -> Quorum:
+        if self.controller in (self.node_id, -1):
+            return self._supervisor.quorum()
+        return decoded(await self._links.call(self.controller, Call.QUORUM, [], ANSWER_SECONDS), Quorum)
+
+    async def _describe(self, _peer: Peer, _request: memoryview) -> Buffers:
+        return [msgpack.encode(self._supervisor.quorum())]
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if any(isinstance(event, NodeEvent) for event in events):
+            # Later, so that a node which asked for its own removal still gets the answer.
+            asyncio.get_running_loop().call_later(4 * TICK_SECONDS, self._links.recheck)
+            before, self._alive = self._alive, self._log.committed.image.nodes.alive
+            for node in sorted(before ^ self._alive) if self.epoch else ():
+                _log.info("node %d is %s", node, "up" if node in self._alive else "down")
+
+    # -- coming and going ------------------------------------------------------------------------------------
+
+    async def catch_up(self) -> None:
+        """Wait until the image has all that was committed before this call, by a command that changes
+        nothing. An older image must not decide which partitions are deleted."""
+        await self._insist(InitialiseCluster(self._roster.cluster_id))
+
+    async def register(self, node: Node) -> None:
+        """Begin to serve, and register again whenever this node was fenced. Raises StartFailed."""
+        await self._register(node)
+        self._registration.spawn(self._stay_registered(node), "register again")
+        self._registration.spawn(self._beat(), "heartbeats")
+        self._registration.spawn(self._count(), "the counter of the member file")
+
+    async def _insist(self, command: Any) -> Any:
+        while True:
+            try:
+                return await self._log.submit(command)
+            except RivvenError as error:
+                raise_if_final(error, self.node_id)
+                others = "; ".join(map(str, self._greeter.problems.values()))
+                _log.warning("waiting for a majority of the voters: %s", others or error)
+                await asyncio.sleep(HEARTBEAT_SECONDS)
+
+    async def _register(self, node: Node) -> None:
+        self.epoch = await self._insist(RegisterNode(node, self._file.state.clean))
+        self._file.state.clean = True
+        for listener in self.on_registered:
+            listener()
+
+    async def _stay_registered(self, node: Node) -> None:
+        while True:
+            await asyncio.sleep(HEARTBEAT_SECONDS / 2)
+            own = self._log.committed.image.nodes.by_id.get(self.node_id)
+            if own is not None and own.member == node.member and (own.alive, own.epoch) != (True, self.epoch):
+                _log.warning("this node was fenced, and registers again")
+                try:
+                    await self._register(node)
+                except StartFailed as failure:
+                    self._failed(failure)
+                    return
+
+    async def leave(self) -> None:
+        """Hand over what this node leads, as far as the others can be reached."""
+        await self._registration.cancel_all()
+        log, self._leaving = self._log, True
+        log.patience = min(log.patience, LEAVE_SECONDS)
+        voters = log.member.status().voters
+        if 2 * sum(not self._links.refuses(node_of(voter)) for voter in voters) <= len(voters):
+            log.patience = 0
+        self._heartbeats.lease_end = 0
+        try:
+            await log.submit(FenceNode(self.node_id, self.epoch))
+        except RivvenError as error:
+            _log.info("no leadership was handed over: %s", error)
+            log.patience = 0
+            return
+        if log.runner.leads and self._supervisor.hand_over(voters):
+            for _ in range(round(1 / TICK_SECONDS)):
+                if log.leader in (self.node_id, -1):
+                    await asyncio.sleep(TICK_SECONDS)
+
+    async def close(self) -> None:
+        await self._registration.cancel_all()
+        await self._tasks.cancel_all()
+        with suppress(OSError):
+            await self._file.save()
+
+    # -- staying ---------------------------------------------------------------------------------------------
+
+    async def _beat(self) -> None:
+        began = self._clock.monotonic()
+        while True:
+            self._heartbeats.send(self.epoch, self._file.durable_counter)
+            await asyncio.sleep(HEARTBEAT_SECONDS)
+            before = self.isolated
+            self.isolated = (
+                self._clock.monotonic() > max(began, self._heartbeats.lease_end) + ISOLATED_SECONDS
+            )
+            if self.isolated and not before:
+                _log.error(
+                    "this node cannot reach a majority of the voters: no change or revocation gets here"
+                )
+                for listener in self.on_isolated:
+                    listener()
+            elif before and not self.isolated:
+                _log.info("this node reaches the voters again")
+
+    async def _count(self) -> None:
+        """Count only while the voters listen, or an old snapshot would catch up with them unnoticed."""
+        while True:
+            if self.leased and self._heartbeats.highest_counter <= self._file.state.counter:
+                self._file.state.counter += 1
+                with suppress(OSError):  # A full disk only makes the counter stand still.
+                    await self._file.save()
+                await asyncio.sleep(COUNTER_SECONDS - TICK_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
+
+    async def _watch_standing(self) -> None:
+        state, standing, doubts = self._file.state, Standing.MEMBER, 0
+        while standing is Standing.MEMBER:
+            await asyncio.sleep(HEARTBEAT_SECONDS)
+            in_touch = self.leased or self._leaving or (not self.epoch and self.controller >= 0)
+            doubts = 0 if in_touch else doubts + 1
+            if self._greeter.rewound or self._heartbeats.highest_counter > state.counter:
+                standing = Standing.OUTDATED
+            elif doubts % 5 == 3:
+                standing = await self._greeter.ask_standing()
+        self._log.withdraw()
+        state.outdated = standing is Standing.OUTDATED
+        self._failed(failure_of(standing, self.node_id))

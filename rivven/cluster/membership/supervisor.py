@@ -1,0 +1,249 @@
+"""What the metadata leader does unasked: it fences silent nodes, keeps the voters complete, empties
+drained nodes, gives internal topics three copies, and returns leaderships to the first replicas.
+
+It remembers only times, so a new leader takes over by looking at the image.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+from typing import Any
+
+from rivven.clock import Clock
+from rivven.cluster.links import Links, Quorum, QuorumMember
+from rivven.cluster.membership.greeting import Greeter
+from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
+from rivven.cluster.membership.metadata_log import MetadataLog
+from rivven.cluster.membership.voters import choose_voters
+from rivven.cluster.metadata.assignment import DEFAULT_COPIES, Assigner
+from rivven.cluster.metadata.nodes import Node, node_of
+from rivven.cluster.metadata.placement import ElectLeaders, FenceNode, PartitionId, Reassign, SettleRows
+from rivven.cluster.metadata.rows import Row, without
+from rivven.cluster.metadata.topics import BrokerConfigsChanged, Topic, TopicConfigsChanged, Topics
+from rivven.config.cluster import ClusterConfig
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.machine.replicated import NotLeading
+
+_log = logging.getLogger("rivven.cluster")
+
+ROUND_SECONDS = 0.1
+STALL_SECONDS = 1.0
+"""After a pause this long, the heartbeats of the others may still be unread."""
+GRACE_SECONDS = 2.0
+"""The least time that a new or stalled leader listens before it ends a session."""
+DEAD_SECONDS = LEASE_SECONDS + 0.1
+"""The silence after which a node is fenced if nothing listens on its port."""
+VOTER_GONE_SECONDS = 600.0
+PREFERRED_SECONDS = 300.0
+"""How long a node must have been up before it gets its leaderships back."""
+MOVES_AT_ONCE = 16
+ELECTIONS_AT_ONCE = 500
+
+
+class Supervisor:
+    """Runs on every node, and acts on the one that leads."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        log: MetadataLog,
+        heartbeats: Heartbeats,
+        greeter: Greeter,
+        links: Links,
+        clock: Clock,
+        tasks: Tasks,
+    ) -> None:
+        self._config = config
+        self._log = log
+        self._heartbeats = heartbeats
+        self._greeter = greeter
+        self._links = links
+        self._clock = clock
+        self._tasks = tasks
+        self._since: dict[tuple[int, int, bool], float] = {}
+        """When each node was first seen in its present state."""
+        self._unsettled = True
+        self._planned_version = -1
+        log.on_commit.append(self._committed)
+        tasks.spawn(self._watch_nodes(), "watch the nodes")
+        tasks.spawn(self._watch_partitions(), "watch the partitions")
+        tasks.spawn(self._remind_silent(), "remind silent nodes")
+
+    @property
+    def _nodes(self) -> list[Node]:
+        return list(self._log.committed.image.nodes.by_id.values())
+
+    def _age(self, node: Node) -> float:
+        now = self._clock.monotonic()
+        return now - self._since.get(_state(node), now)
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        self._unsettled |= any(
+            isinstance(event, TopicConfigsChanged | BrokerConfigsChanged) for event in events
+        )
+
+    def quorum(self) -> Quorum:
+        if not self._log.runner.leads:
+            raise NotLeading("the metadata has no leader now")
+        status, now, members = self._log.member.status(), self._clock.monotonic(), []
+        for member in sorted(status.voters | status.learners, key=node_of):
+            heard = self._heartbeats.heard.get(node_of(member))
+            members.append(
+                QuorumMember(
+                    node_of(member),
+                    member in status.voters,
+                    status.matched.get(member, 0),
+                    round((now - heard.at) * 1000) if heard else -1,
+                    heard.heartbeat.secret_ids if heard else (),
+                    heard.clock_offset_ms if heard else 0,
+                )
+            )
+        return Quorum(self._log.leader, status.term, status.commit, tuple(members))
+
+    # -- nodes -----------------------------------------------------------------------------------------------
+
+    async def _watch_nodes(self) -> None:
+        last = listening_since = self._clock.monotonic()
+        while True:
+            await asyncio.sleep(ROUND_SECONDS)
+            now = self._clock.monotonic()
+            self._since = {state: self._since.get(state, now) for state in map(_state, self._nodes)}
+            if not self._log.runner.leads or now - last > STALL_SECONDS:
+                listening_since = now
+            else:
+                for node in self._nodes:
+                    if node.alive and self._heartbeats.fencing.get(node.node_id) != node.epoch:
+                        self._check_session(node, now, listened=now - listening_since > GRACE_SECONDS)
+                self._keep_voters()
+            last = now
+
+    def _check_session(self, node: Node, now: float, *, listened: bool) -> None:
+        heard, age = self._heartbeats.heard.get(node.node_id), self._age(node)
+        silent, behind = (min(age, now - heard.at), min(age, now - heard.renewed)) if heard else (age, age)
+        if silent > DEAD_SECONDS and self._links.refuses(node.node_id):
+            reason = "its process is gone"
+        elif listened and behind > max(DEAD_SECONDS, self._config.session_timeout_secs):
+            slow = silent < LEASE_SECONDS
+            reason = "it does not keep up with the metadata" if slow else f"no heartbeat for {silent:.0f} s"
+        else:
+            return
+        _log.warning("fencing node %d: %s", node.node_id, reason)
+        self._heartbeats.fencing[node.node_id] = node.epoch
+        self._tasks.spawn(self._fence(node), "fence a node")
+
+    async def _fence(self, node: Node) -> None:
+        # Not forwarded: once another node leads, this one's view of who is silent counts for nothing.
+        with suppress(RivvenError):
+            await self._log.runner.submit(FenceNode(node.node_id, node.epoch))
+        self._heartbeats.fencing.pop(node.node_id, None)
+
+    def _keep_voters(self) -> None:
+        member, nodes = self._log.member, self._nodes
+        status = member.status()
+        if status.changing:
+            return
+        members = {node.member for node in nodes if node.member} | {status.leader}
+        gone = {node.member for node in nodes if not node.alive and self._age(node) > VOTER_GONE_SECONDS}
+        chosen = choose_voters(nodes, status.voters, status.leader, gone, self._config.voters)
+        # A leader does not vote itself out. It hands over, and its successor does that.
+        for voters in (chosen | {status.leader}, members & status.voters):
+            if voters == status.voters and members - voters == status.learners:
+                break
+            if member.change_members(voters, members - voters):
+                if voters != status.voters:
+                    _log.info("the voters are nodes %s", sorted(map(node_of, voters)))
+                return
+        fit = {node.member for node in nodes if node.member in chosen and not node.draining}
+        if status.leader not in fit:
+            self.hand_over(fit)
+
+    def hand_over(self, candidates: Iterable[int]) -> bool:
+        """Ask the live voter with the longest log among these members to lead. False if there is none."""
+        status = self._log.member.status()
+        alive = {node.member for node in self._nodes if node.alive and not self._links.refuses(node.node_id)}
+        others = alive.intersection(status.voters, candidates) - {status.leader}
+        if others:
+            self._log.member.transfer_to(max(others, key=lambda member: status.matched.get(member, 0)))
+        return bool(others)
+
+    async def _remind_silent(self) -> None:
+        while True:
+            await asyncio.sleep(1)
+            if self._log.runner.leads:
+                await asyncio.gather(*[self._greeter.remind(node) for node in self._nodes if not node.alive])
+
+    # -- partitions ------------------------------------------------------------------------------------------
+
+    async def _watch_partitions(self) -> None:
+        elected = self._clock.monotonic()
+        while True:
+            await asyncio.sleep(2 * ROUND_SECONDS)
+            if not self._log.runner.leads:
+                continue
+            try:
+                if self._unsettled:
+                    self._unsettled = False
+                    await self._log.runner.submit(SettleRows())
+                await self._move_replicas()
+                if self._clock.monotonic() - elected > PREFERRED_SECONDS / 10:
+                    elected = self._clock.monotonic()
+                    await self._elect_preferred()
+            except RivvenError:
+                self._unsettled, self._planned_version = True, -1
+
+    async def _move_replicas(self) -> None:
+        image = self._log.committed.image
+        nodes, topics = image.nodes, image.of(Topics)
+        if (version := max(nodes.version, topics.version)) == self._planned_version:
+            return
+        self._planned_version = version
+        assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
+        moves: dict[PartitionId, tuple[int, ...]] = {}
+        if len(nodes.alive - nodes.draining) >= DEFAULT_COPIES:
+            async for partition, row in _rows([topic for topic in topics.by_id.values() if topic.internal]):
+                if len(row.replicas) < DEFAULT_COPIES and not row.moving:
+                    target, turn = (
+                        assigner.filled(row.replicas, DEFAULT_COPIES),
+                        partition[1] % DEFAULT_COPIES,
+                    )
+                    moves[partition] = target[turn:] + target[:turn]
+        if any(topics.replica_counts[node] for node in nodes.draining):
+            everything = list(topics.by_id.values())
+            room = MOVES_AT_ONCE - sum(
+                [not nodes.draining.isdisjoint(row.removing) async for _, row in _rows(everything)]
+            )
+            async for partition, row in _rows(everything):
+                kept = without(row.replicas, nodes.draining)
+                if room > 0 and kept != row.replicas and not row.moving and row.leader >= 0:
+                    target = assigner.filled(kept, len(row.replicas))
+                    if len(target) == len(row.replicas):  # Otherwise there is no node to take the copy.
+                        moves[partition], room = target, room - 1
+        if moves:
+            await self._log.runner.submit(Reassign(tuple(moves.items())))
+
+    async def _elect_preferred(self) -> None:
+        steady = {
+            node.node_id
+            for node in self._nodes
+            if node.alive and not node.draining and self._age(node) > PREFERRED_SECONDS
+        }
+        due = [
+            partition
+            async for partition, row in _rows(list(self._log.committed.image.topics.values()))
+            if (first := row.replicas[0]) != row.leader and first in steady and first in row.synced
+        ]
+        for start in range(0, len(due), ELECTIONS_AT_ONCE):
+            await self._log.runner.submit(ElectLeaders(tuple(due[start : start + ELECTIONS_AT_ONCE])))
+
+
+def _state(node: Node) -> tuple[int, int, bool]:
+    return node.node_id, node.epoch, node.alive
+
+
+def _rows(topics: list[Topic]) -> AsyncIterator[tuple[PartitionId, Row]]:
+    return pausing(((topic.topic_id, index), row) for topic in topics for index, row in enumerate(topic.rows))

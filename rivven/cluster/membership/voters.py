@@ -1,0 +1,36 @@
+"""Chooses the voters among the nodes: an odd number, on different racks, with as few changes as possible."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from rivven.cluster.metadata.nodes import Node
+
+
+def choose_voters(
+    nodes: Collection[Node], voters: Collection[int], leader: int, gone: Collection[int], most: int
+) -> set[int]:
+    """All ids are member ids. `gone` have been down for so long that another should take their place."""
+    candidates = [node for node in nodes if node.alive or node.member in voters]
+    present = {node.member for node in candidates if node.member in voters}
+    # Two voters stay two while the third is being replaced, but one voter never becomes two.
+    size = min(
+        most, _odd(sum(bool(node.software) for node in nodes)), max(len(present), _odd(len(candidates)))
+    )
+    chosen: list[Node] = []
+
+    def rank(node: Node) -> tuple[int, ...]:
+        same_rack = sum(node.rack is not None and other.rack == node.rack for other in chosen)
+        unfit = (node.member in gone, node.draining, same_rack, node.member not in voters, not node.alive)
+        return (*unfit, node.member != leader, node.node_id)
+
+    for _ in range(size):
+        chosen.append(min(candidates, key=rank))
+        candidates.remove(chosen[-1])
+    if 2 * sum(node.alive for node in chosen) <= size:
+        return present
+    return {node.member for node in chosen}
+
+
+def _odd(count: int) -> int:
+    return count - 1 + count % 2

@@ -1,0 +1,122 @@
+"""Turns commands and their replies into bytes, so that any node can pass a change to the metadata leader.
+
+The bytes are MessagePack. A value that is not a scalar is a list that begins with the name of its type. Only
+the types that commands and events declare can be built. Fields go by name and defaults are left out, so a
+newer node may add a field as long as it does not use it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Mapping
+from enum import Enum
+from functools import cache
+from typing import Any, get_args, get_type_hints
+from uuid import UUID
+
+from msgspec import NODEFAULT, MsgspecError, Struct, msgpack, structs
+
+from rivven.cluster.metadata.image import FAMILIES
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import ErrorCode, RivvenError
+
+_SCALARS = (type(None), bool, int, float, str, bytes)
+_COLLECTIONS = {kind.__name__: kind for kind in (tuple, list, frozenset, set)}
+_ODD_TEXT = ("utf-8", "surrogatepass")
+
+
+@cache
+def _defaults(kind: Any) -> dict[str, Any] | None:
+    """The fields of a record type with their defaults, or None for any other type."""
+    if issubclass(kind, Struct):
+        return {field.name: field.default for field in structs.fields(kind)}
+    if dataclasses.is_dataclass(kind):
+        return {field.name: field.default for field in dataclasses.fields(kind) if field.init}
+    return dict.fromkeys(kind._fields, NODEFAULT) if hasattr(kind, "_fields") else None
+
+
+def _named_in(hint: Any) -> Iterator[type]:
+    inner = get_args(hint)
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        yield hint
+    elif isinstance(hint, type) and _defaults(hint) is not None:
+        yield hint
+        inner = tuple(get_type_hints(hint).values())
+    for part in inner:
+        yield from _named_in(part)
+
+
+@cache
+def known_types() -> dict[str, type]:
+    roots: list[type] = [Topic]
+    for family in FAMILIES:
+        roots += [*family.commands, *(codec.event for codec in family.codecs)]
+    kinds = {kind for root in roots for kind in _named_in(root)}
+    by_name = {kind.__name__: kind for kind in kinds}
+    assert len(by_name) == len(kinds), "two types of the metadata share a name"
+    return by_name
+
+
+def pack(value: Any) -> bytes:
+    return msgpack.encode(_plain(value))
+
+
+def unpack(data: bytes) -> Any:
+    """Raises UNSUPPORTED_VERSION."""
+    try:
+        return _built(msgpack.decode(data))
+    except (MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
+        raise RivvenError(
+            "another node does not understand this change; finish the upgrade", ErrorCode.UNSUPPORTED_VERSION
+        ) from None
+
+
+def _plain(value: Any) -> Any:
+    kind: type = type(value)
+    # What a client sent is judged only by the leader, so even what MessagePack cannot hold must get there.
+    if kind is str and not value.isascii():
+        return ["text", value.encode(*_ODD_TEXT)]
+    if kind is int and value.bit_length() > 63:
+        return ["int", hex(value)]
+    if kind in _SCALARS:
+        return value
+    if kind.__name__ in _COLLECTIONS:
+        return [kind.__name__, [_plain(item) for item in value]]
+    if isinstance(value, bytearray | memoryview):
+        return bytes(value)
+    if isinstance(value, UUID):
+        return ["uuid", value.bytes]
+    if isinstance(value, RivvenError):
+        return ["error", [_plain(value.message), int(value.code)]]
+    if isinstance(value, Mapping):
+        return ["dict", [[_plain(key), _plain(item)] for key, item in value.items()]]
+    known = known_types().get(kind.__name__) is kind
+    if isinstance(value, Enum):
+        return [kind.__name__, value.value] if known else value.value
+    if not known:
+        raise TypeError(f"{kind.__name__} is no type of the metadata")
+    fields = ((name, getattr(value, name), default) for name, default in (_defaults(kind) or {}).items())
+    return [kind.__name__, {name: _plain(item) for name, item, default in fields if item != default}]
+
+
+def _built(plain: Any) -> Any:
+    if type(plain) in _SCALARS:
+        return plain
+    name, content = plain
+    if name in _COLLECTIONS:
+        return _COLLECTIONS[name](map(_built, content))
+    match name:
+        case "text":
+            return content.decode(*_ODD_TEXT)
+        case "int":
+            return int(content, 16)
+        case "uuid":
+            return UUID(bytes=content)
+        case "error":
+            return RivvenError(_built(content[0]), ErrorCode(content[1]))
+        case "dict":
+            return {_built(key): _built(item) for key, item in content}
+    kind = known_types()[name]
+    if issubclass(kind, Enum):
+        return kind(content)
+    return kind(**{field: _built(item) for field, item in content.items()})
