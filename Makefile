@@ -15,7 +15,7 @@ PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 MARKS ?= not slow and not nightly
 
 # Without bytecode every worker would compile all tests, and every command that a test starts would compile what it
-# imports. For the same reason the first `make test` collects the tests once before the workers do.
+# imports. For the same reason the first `make test` collects the tests, in two halves, before the workers do.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -30,7 +30,8 @@ run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and cli
 
 test:  ## the test suite without its slow and nightly parts; ends with the list of skips
 	@$(PYTHON) tools/environment.py dev $(VENV)
-	@test -d tests/conformance/__pycache__ || $(PYTEST) --collect-only $(TESTS) >/dev/null || true
+	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
+		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
 	$(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
 
 slow:  ## the tests that start many processes or run many seeds; CI runs them after `make test`
@@ -58,7 +59,7 @@ bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 nightly: coverage  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
-		RIVVEN_TLS_SWAPS=1000 \
+		RIVVEN_TLS_SWAPS=1000 RIVVEN_TEST_FORK=0 \
 		$(PYTEST) $(PARALLEL) --timeout 14400 $(TESTS)
 
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has

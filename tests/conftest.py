@@ -9,6 +9,7 @@ import gc
 import importlib.util
 import os
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import pytest
 from hypothesis import settings
 
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
+from tests.shipped.command import LAUNCHER
 
 # No test is about speed (benches/ is), and machines are shared. Only runs with long seeds try new examples,
 # so that one commit always gets the same verdict from CI.
@@ -34,7 +36,7 @@ _OURS = (
     "RIVVEN_FUZZ_SECONDS",
     "RIVVEN_REAUTH_SECONDS",
 )
-
+_FORK = os.environ.get("RIVVEN_TEST_FORK") != "0"
 
 _DOWNLOADED = {"java", "kafka_scripts", "node"}
 """Fixtures whose first use on a machine downloads and compiles, within the test that comes first."""
@@ -71,10 +73,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(autouse=True, scope="session")
-def _clean_environment() -> None:
+def _clean_environment() -> Iterator[None]:
     for name in list(os.environ):
         if name.startswith(_FOREIGN) and name not in _OURS:
             del os.environ[name]
+    LAUNCHER.use_environment()
+    yield
+    LAUNCHER.close()
+
+
+@pytest.hookimpl(tryfirst=True)  # Fixtures start brokers too.
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    LAUNCHER.enabled = _FORK and not item.get_closest_marker("no_fork")
 
 
 @pytest.fixture

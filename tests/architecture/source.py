@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import ast
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_keys")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Module:
     """One file of the shipped packages."""
 
@@ -20,7 +20,11 @@ class Module:
     path: str
     """Relative to the project, with slashes."""
     text: str
-    tree: ast.Module
+
+    @cached_property
+    def tree(self) -> ast.Module:
+        """Parsed at the first use, because every worker lists the modules when it collects tests."""
+        return ast.parse(self.text)
 
     @property
     def is_package(self) -> bool:
@@ -45,7 +49,7 @@ def modules() -> tuple[Module, ...]:
             parts = path.relative_to(ROOT).with_suffix("").parts
             name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
             text = path.read_text(encoding="utf-8")
-            found.append(Module(name, path.relative_to(ROOT).as_posix(), text, ast.parse(text)))
+            found.append(Module(name, path.relative_to(ROOT).as_posix(), text))
     return tuple(found)
 
 

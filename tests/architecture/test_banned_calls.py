@@ -271,6 +271,6 @@ def test_no_global_is_rebound() -> None:
 
 
 def test_an_import_under_another_name_is_seen() -> None:
-    tree = ast.parse("from os import urandom as r\nimport time as t\nr(3); t.time()\n")
-    names = {name for _, name in Module("x", "x.py", "", tree).uses()}
+    text = "from os import urandom as r\nimport time as t\nr(3); t.time()\n"
+    names = {name for _, name in Module("x", "x.py", text).uses()}
     assert {"os.urandom", "time.time"} <= names

@@ -107,4 +107,4 @@ def test_the_private_name_still_works(use: tuple[str, str]) -> None:
     ],
 )
 def test_a_new_use_is_found(text: str) -> None:
-    assert foreign_private_names(Module("new", "new.py", text, ast.parse(text))) == {"_x"}
+    assert foreign_private_names(Module("new", "new.py", text)) == {"_x"}

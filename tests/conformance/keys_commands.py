@@ -10,6 +10,7 @@ from typing import Any
 from tests.conformance.client import Client
 from tests.conformance.web import Web, web_of
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.on_disk import holding
 
 SECONDS_MAX = 60
@@ -44,15 +45,7 @@ class KeysCommand:
         """`rivven ...`."""
         file = self.broker.connection("sasl_ssl").librdkafka_file(self.place / "admin.properties")
         command = [RIVVEN, "--command-config", file, "--admin-url", self.broker.admin_url()]
-        return subprocess.run(
-            [*map(str, command), *map(str, arguments)],
-            capture_output=True,
-            text=True,
-            timeout=SECONDS_MAX,
-            check=False,
-            cwd=self.place,
-            stdin=subprocess.DEVNULL,
-        )
+        return execute([*map(str, command), *map(str, arguments)], timeout=SECONDS_MAX, cwd=self.place)
 
     def __call__(self, *arguments: object, code: int = 0) -> str:
         done = self.run("keys", *arguments)

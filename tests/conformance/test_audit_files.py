@@ -20,6 +20,7 @@ from rivven.audit.events import AuditEvent
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.trail import events, log_of, rivven_audit, wait_for
 
 pytestmark = pytest.mark.slow
@@ -131,7 +132,7 @@ def test_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
 
 def found_by_verify(broker: ShippedBroker) -> dict[str, Any]:
     command = [RIVVEN, "audit", "verify", log_of(broker).parent, "-o", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     report: dict[str, Any] = json.loads(done.stdout)
     return report
 
@@ -220,7 +221,7 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
         with Client(broker.connection()) as admin:
             topic = admin.create_topic()
         asked = [*command, "search", "--remote", "--resource", f"topic:{topic}", "--type", "topic_*"]
-        done = subprocess.run([*asked, "-o", "json"], capture_output=True, text=True, timeout=60, check=True)
+        done = execute([*asked, "-o", "json"], check=True)
         found = [json.loads(line) for line in done.stdout.splitlines()]
         assert [item["result"] for item in found] == ["intent", "success"]
         assert found == [event for event in events(broker) if event in found], "as they are in the file"
@@ -238,7 +239,7 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
             ([*command, "search", "--remote", log_of(broker)], "FILES are read without it"),
             ([*command, "tail", own_directory / "nowhere"], "does not exist"),
         ):
-            done = subprocess.run(wrong, capture_output=True, text=True, timeout=60, check=False)
+            done = execute(wrong)
             assert done.returncode and reason in done.stderr, done.stderr
 
 

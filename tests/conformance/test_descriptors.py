@@ -30,6 +30,7 @@ PARTITIONS = 200
 UNFINISHED = 9
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.no_fork,  # A late import needs a descriptor too.
     pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="counts descriptors in /proc (Linux)"),
 ]
 

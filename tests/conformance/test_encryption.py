@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -35,6 +34,7 @@ from tests.conformance.encrypted import (
 )
 from tests.conformance.process import metric
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import segments
 
@@ -224,6 +224,7 @@ def test_without_keys_a_topic_cannot_be_encrypted(broker: ShippedBroker) -> None
 
 
 @pytest.mark.nightly
+@pytest.mark.no_fork
 def test_no_key_and_no_passphrase_is_said_or_stored_anywhere(broker: ShippedBroker, tmp_path: Path) -> None:
     passphrase = tmp_path / "passphrase"
     passphrase.write_text("canary passphrase 7731\n")
@@ -240,8 +241,8 @@ def test_no_key_and_no_passphrase_is_said_or_stored_anywhere(broker: ShippedBrok
     said = {
         "metrics": urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10).read(),
         "command line": Path(f"/proc/{broker.pid}/cmdline").read_bytes(),
-        "config show": subprocess.run(
-            [RIVVEN, "config", "show", broker.config_path], capture_output=True, timeout=30, check=True
+        "config show": execute(
+            [RIVVEN, "config", "show", broker.config_path], timeout=30, check=True, text=False
         ).stdout,
     }
     assert broker.stop() == 0
@@ -383,7 +384,7 @@ def test_a_keyring_that_is_none_is_refused_by_name(stopped: ShippedBroker) -> No
             assert not keyring.exists() if content is None else keyring.read_bytes() == content
         keyring.touch(0o600)
     offline = [RIVVEN, "server", "init", "--config", stopped.config_path, "--admin", "another"]
-    assert subprocess.run(offline, capture_output=True, timeout=60, check=False).returncode == KEYS_EXIT_CODE
+    assert execute(offline, text=False).returncode == KEYS_EXIT_CODE
     keyring.write_bytes(ours)
     assert_whole(stopped)
 

@@ -9,8 +9,10 @@ import select
 
 import pytest
 
-from benches.wide_requests import wide_requests
-from rivven.protocol.api import ApiKey
+from benches.wide_requests import wide_request, wide_requests
+from rivven.protocol.api import APIS, ApiKey
+from rivven.protocol.messages import REQUESTS as DECLARED
+from rivven.protocol.schema import fields_of
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
@@ -35,10 +37,17 @@ WIDE = {
     ApiKey.DESCRIBE_CONFIGS,
 }
 REQUESTS = [
-    pytest.param(key, version, request, id=key.name)
-    for key, name, version, request in wide_requests(ELEMENTS)
+    pytest.param(key, name, id=key.name)
+    for key, name, _, _ in wide_requests(0)
     if key in WIDE and name != "forgotten_topics_data"
 ]
+
+
+def filled(key: ApiKey, name: str, elements: int) -> tuple[int, object]:
+    """The newest version, and its request with so many elements in the list `name`."""
+    version = APIS[key].max
+    [field] = [field for field in fields_of(DECLARED[key], version) if field.name == name]
+    return version, wide_request(key, field, version, elements)
 
 
 def answered_between(other: Client, wide: Client) -> int:
@@ -50,22 +59,19 @@ def answered_between(other: Client, wide: Client) -> int:
     return count
 
 
-@pytest.mark.parametrize(("key", "version", "request_"), REQUESTS)
+@pytest.mark.parametrize(("key", "name"), REQUESTS)
 def test_others_are_served_while_a_long_request_is_worked_on(
-    key: ApiKey, version: int, request_: object, plain: Connection, user: Account, admin: Client
+    key: ApiKey, name: str, plain: Connection, user: Account, admin: Client
 ) -> None:
+    version, request = filled(key, name, ELEMENTS)
     with Client(plain.as_user(user)) as wide:
-        correlation = wide.send(key, version, request_)
+        correlation = wide.send(key, version, request)
         assert answered_between(admin, wide) >= ANSWERS_BETWEEN_MIN
         wide.receive(key, version, correlation, timeout=120)
 
 
 def test_an_administrator_holds_up_nobody_either(plain: Connection, admin: Client) -> None:
-    ((version, request),) = [
-        (version, request)
-        for key, _, version, request in wide_requests(CREATED)
-        if key is ApiKey.CREATE_TOPICS
-    ]
+    version, request = filled(ApiKey.CREATE_TOPICS, "topics", CREATED)
     request.validate_only = True
     with Client(plain) as wide:
         correlation = wide.send(ApiKey.CREATE_TOPICS, version, request)
@@ -78,9 +84,7 @@ def test_what_one_user_makes_up_neither_fills_the_trail_nor_drops_events_of_othe
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:
     greedy, modest = admin.create_user(), admin.create_user()
-    ((version, request),) = [
-        (version, request) for key, _, version, request in wide_requests(ELEMENTS) if key is ApiKey.METADATA
-    ]
+    version, request = filled(ApiKey.METADATA, "topics", ELEMENTS)
     with Client(plain.as_user(greedy)) as wide, Client(plain.as_user(modest)) as other:
         correlation = wide.send(ApiKey.METADATA, version, request)
         other.metadata("not-mine")

@@ -22,6 +22,8 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.running_time import running_time
 
+pytestmark = pytest.mark.no_fork  # These tests measure memory.
+
 MIB = 1 << 20
 RESPONSE_MEMORY = 64 * MIB
 REQUEST_MEMORY = 40 * MIB

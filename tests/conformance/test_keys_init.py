@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -12,13 +11,14 @@ import pytest
 
 from tests.conformance.keys_commands import KeysCommand, encrypted
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 pytestmark = pytest.mark.slow
 
 
 def init(broker: ShippedBroker, code: int = 0) -> Any:
     command = [RIVVEN, "keys", "init", "--config", broker.config_path, "-o", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     assert done.returncode == code, done.stdout + done.stderr
     return json.loads(done.stdout) if code == 0 else done.stderr
 

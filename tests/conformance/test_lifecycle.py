@@ -25,6 +25,7 @@ from tests.conformance.client import Client, batch, fetch_request, fresh, produc
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.on_disk import statuses
 from tests.shipped.running_time import running_time
@@ -50,6 +51,7 @@ def connect(broker: ShippedBroker) -> Client:
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.no_fork  # Forks share one seed for `hash`, and nothing stored may depend on it.
 def test_everything_is_there_after_a_restart(own: ShippedBroker, end: str) -> None:
     with connect(own) as client:
         topic, group = client.create_topic(partitions=2, retention_ms="123456789"), fresh("g")
@@ -104,6 +106,7 @@ def setting(client: Client, topic: str, name: str) -> str:
     return str(answer.results[0].configs[0].value)
 
 
+@pytest.mark.no_fork
 def test_a_member_of_a_group_goes_on_after_a_restart(own: ShippedBroker) -> None:
     group = fresh("g")
     protocols = [m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=b"meta")]
@@ -237,6 +240,7 @@ def test_a_second_interrupt_stops_at_once(own: ShippedBroker) -> None:
         assert running_time() - started < 2
 
 
+@pytest.mark.no_fork
 def test_one_interrupt_stops_cleanly(own: ShippedBroker) -> None:
     own.signal(signal.SIGINT)
     assert own.wait(10) == 0
@@ -294,9 +298,7 @@ def configuration(directory: Path, **keys: Any) -> Path:
 
 def refused(path: Path) -> tuple[int, list[str]]:
     """(exit code, lines on standard error) of a start that must fail."""
-    done = subprocess.run(
-        [RIVVEN, "server", "--config", path], capture_output=True, text=True, timeout=20, check=False
-    )
+    done = execute([RIVVEN, "server", "--config", path], timeout=20)
     assert done.stdout == ""
     lines = done.stderr.strip().splitlines()
     assert len(lines) == 2, done.stderr
@@ -306,7 +308,7 @@ def refused(path: Path) -> tuple[int, list[str]]:
 
 def initialise(path: Path) -> None:
     command = [RIVVEN, "server", "init", "--config", path, "--admin", "admin"]
-    assert subprocess.run(command, capture_output=True, timeout=20, check=False).returncode == 0
+    assert execute(command, timeout=20, text=False).returncode == 0
 
 
 def test_no_credential(own_directory: Path) -> None:
@@ -315,13 +317,7 @@ def test_no_credential(own_directory: Path) -> None:
     assert code == 6
     assert f"rivven server init --config {path} --admin" in lines[1]
     initialise(path)
-    again = subprocess.run(
-        [RIVVEN, "server", "init", "--config", path, "--admin", "second"],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-    )
+    again = execute([RIVVEN, "server", "init", "--config", path, "--admin", "second"], timeout=20)
     assert again.returncode == 6
     assert "rivven user create" in again.stderr
 
@@ -401,9 +397,7 @@ def test_a_directory_of_a_newer_format(own_directory: Path) -> None:
 
 def test_a_wrong_configuration_names_the_key(own_directory: Path) -> None:
     path = configuration(own_directory, listenerz=[])
-    done = subprocess.run(
-        [RIVVEN, "server", "--config", path], capture_output=True, text=True, timeout=20, check=False
-    )
+    done = execute([RIVVEN, "server", "--config", path], timeout=20)
     assert done.returncode == 3
     assert "listenerz" in done.stderr
     assert "listeners" in done.stderr
@@ -413,7 +407,7 @@ def test_a_wrong_configuration_names_the_key(own_directory: Path) -> None:
 def test_the_ready_line_tells_the_real_addresses(own_directory: Path) -> None:
     path = configuration(own_directory)
     command = [RIVVEN, "server", "init", "--config", path, "--admin", "admin", "-o", "json"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=20, check=True)
+    done = execute(command, timeout=20, check=True)
     password = json.loads(done.stdout)["password"]
     with subprocess.Popen(
         [RIVVEN, "server", "--config", path], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True

@@ -14,7 +14,7 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.trail import events
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.no_fork]
 
 NAMES = 2_000
 NAME_CHARACTERS = 32_000

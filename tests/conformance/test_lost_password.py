@@ -13,6 +13,7 @@ from rivven_cli.exits import Exit
 from tests.conformance.client import Client
 from tests.conformance.wire import Refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
 from tests.shipped.dev import DevBroker
 
@@ -24,7 +25,7 @@ PLAIN = "sasl_plaintext"
 def reset(broker: ShippedBroker, user: str, *options: str | Path) -> subprocess.CompletedProcess[str]:
     given = options or ("--config", broker.config_path)
     command = [RIVVEN, "server", "reset-password", *given, "--user", user, "-o", "json"]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    return execute(command)
 
 
 def test_the_new_password_counts_the_old_one_does_not_and_the_audit_log_has_it(own_directory: Path) -> None:
@@ -51,7 +52,7 @@ def test_the_new_password_counts_the_old_one_does_not_and_the_audit_log_has_it(o
     [before, after] = [event for event in events if event.get("action") == "reset-password"]
     assert (before["result"], after["result"]) == ("intent", "success")
     assert before["resource"] == f"user:{found.user}" and found.password not in log.read_text()
-    verified = subprocess.run([RIVVEN, "audit", "verify", log.parent], capture_output=True, check=False)
+    verified = execute([RIVVEN, "audit", "verify", log.parent], text=False)
     assert verified.returncode == 0, verified
 
 
@@ -63,9 +64,7 @@ def test_the_development_servers_files_follow(tmp_path: Path) -> None:
     profile = tmp_path / "data/dev/client.properties"
     profile.unlink()
     command = [RIVVEN, "server", "reset-password", "--user", "admin"]
-    done = subprocess.run(
-        command, cwd=tmp_path, env=dev.environment, capture_output=True, text=True, check=True
-    )
+    done = execute(command, cwd=tmp_path, env=dev.environment, check=True)
     [password] = re.findall("(?m)^sasl.password=(.+)$", profile.read_text())
     assert password in done.stdout
     with dev:

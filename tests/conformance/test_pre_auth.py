@@ -26,6 +26,8 @@ from tests.conformance.wire import TIMEOUT_S, Closed, frame
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
+pytestmark = pytest.mark.no_fork  # These tests measure memory.
+
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 EXTRA = {"limits": {"max_connections_per_ip": 1500}}
 SEED = 20261122

@@ -20,6 +20,7 @@ from rivven.types import Operation, QuotaEntity, ResourceType
 from tests.conformance.client import Client, batch, fetch_request, fresh, produce_request
 from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 from tests.shipped.running_time import running_time
 
@@ -272,7 +273,7 @@ def test_the_command_and_kafkas_api_show_the_same_quotas(
 
     def rivven(*arguments: str) -> subprocess.CompletedProcess[str]:
         command = [RIVVEN, "--command-config", profile, "quota", *arguments]
-        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        return execute(command)
 
     name = fresh("user")
     done = rivven("set", "--user", name, "--client-id", "<default>", "producer_byte_rate=1000", "-o", "json")

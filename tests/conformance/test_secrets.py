@@ -26,11 +26,12 @@ from tests.conformance.web import web_of
 from tests.conformance.wire import Refused, Wire
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.pki import make_pki
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.no_fork]
 
 USER = "canary-user"
 PAYLOAD = b"canary-payload-2206"
@@ -127,12 +128,7 @@ def test_no_secret_is_found_anywhere(
     by_tokens(broker, issuer, found)
     by_certificates(broker, authority, found)
     found.secrets += pem_lines(broker.pki.key)
-    shown = subprocess.run(
-        [RIVVEN, "config", "show", broker.config_path],
-        capture_output=True,
-        timeout=30,
-        check=False,
-    )
+    shown = execute([RIVVEN, "config", "show", broker.config_path], timeout=30, text=False)
     assert shown.returncode == 0, shown.stderr
     found.hear("rivven config show", shown.stdout)
     found.hear("metrics", web_of(broker).get("/metrics").text)

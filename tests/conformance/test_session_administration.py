@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,6 +19,7 @@ from tests.conformance.client import Client
 from tests.conformance.live import KINDS, PROMISED_S, Live, is_refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.running_time import running_time
 
@@ -76,13 +76,8 @@ class Command:
         self._url = broker.admin_url()
 
     def __call__(self, *arguments: str, code: int = 0) -> str:
-        done = subprocess.run(
-            [RIVVEN, "--command-config", self._properties, "--admin-url", self._url, *arguments],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-            stdin=subprocess.DEVNULL,
+        done = execute(
+            [RIVVEN, "--command-config", self._properties, "--admin-url", self._url, *arguments], timeout=30
         )
         assert done.returncode == code, f"{arguments}: {done.returncode} {done.stdout} {done.stderr}"
         return done.stdout

@@ -6,7 +6,6 @@ Limits that take many requests to reach are tested beside the code that holds th
 from __future__ import annotations
 
 import re
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -22,6 +21,7 @@ from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 ROWS = {limit.what: limit for limits in LIMITS.values() for limit in limits}
@@ -234,7 +234,7 @@ FILES: dict[str, Callable[[int], dict[str, Any]]] = {
 def checked(path: Path, content: dict[str, Any]) -> str:
     """What `rivven config check` has against it."""
     path.write_text(yaml.safe_dump(content))
-    done = subprocess.run([RIVVEN, "config", "check", path], capture_output=True, text=True, check=False)
+    done = execute([RIVVEN, "config", "check", path])
     assert done.returncode == 3, done.stderr
     return done.stderr
 

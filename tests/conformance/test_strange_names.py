@@ -19,6 +19,7 @@ from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 from tests.shipped.trail import log_of
 
@@ -45,12 +46,7 @@ def group(broker: ShippedBroker, plain: Connection) -> str:
 
 def rivven(broker: ShippedBroker, *arguments: str | Path) -> str:
     settings = broker.connection().librdkafka_file(broker.directory / "client.properties")
-    done = subprocess.run(
-        [RIVVEN, "--command-config", settings, "--admin-url", broker.admin_url(), *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = execute([RIVVEN, "--command-config", settings, "--admin-url", broker.admin_url(), *arguments])
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -100,11 +96,8 @@ def test_the_admin_api_answers_with_harmless_json(broker: ShippedBroker, group: 
 
 def test_an_error_about_it_is_one_harmless_line(broker: ShippedBroker) -> None:
     settings = broker.connection().librdkafka_file(broker.directory / "client.properties")
-    done = subprocess.run(
-        [RIVVEN, "--command-config", settings, "group", "reset-offsets", f"none{STRANGE}", "--to-latest"],
-        capture_output=True,
-        text=True,
-        check=False,
+    done = execute(
+        [RIVVEN, "--command-config", settings, "group", "reset-offsets", f"none{STRANGE}", "--to-latest"]
     )
     assert done.returncode == 13 and harmless(done.stderr), done.stderr
     assert "\\x1b[31m" in done.stderr

@@ -14,6 +14,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PatternType, Permission, ResourceType
 from tests.conformance.client import Client, batch, fresh
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +37,7 @@ def broker(tmp_path: Path) -> Iterator[ShippedBroker]:
 def user(broker: ShippedBroker, *arguments: str) -> subprocess.CompletedProcess[str]:
     file = broker.connection().librdkafka_file(broker.directory / "admin.properties")
     command = [RIVVEN, "--command-config", file, "--admin-url", broker.admin_url(), "user", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return execute(command)
 
 
 def test_it_has_no_rules_so_that_what_nobody_ruled_about_is_open(broker: ShippedBroker) -> None:

@@ -24,6 +24,7 @@ from tests.conformance.live import PROMISED_S, Live
 from tests.conformance.process import LogTail, metric
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
 from tests.shipped.running_time import running_time
 
@@ -116,7 +117,7 @@ def rivven(broker: ShippedBroker, *arguments: str) -> subprocess.CompletedProces
     """A command of the administrator."""
     file = broker.connection().librdkafka_file(broker.directory / "admin.properties")
     command = [RIVVEN, "--command-config", file, "--admin-url", broker.admin_url(), *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return execute(command)
 
 
 class TestLoggingIn:

@@ -21,7 +21,7 @@ from tests.shipped.dev import DevBroker, has_ipv6_loopback
 from tests.shipped.on_disk import holding, statuses
 from tests.shipped.ports import free_port
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.no_fork]
 
 CERTIFICATE_DAYS_MAX = 397  # what clients accept from public authorities; ours keeps to it
 

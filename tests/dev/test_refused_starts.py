@@ -13,6 +13,7 @@ import pytest
 from tests.dev.configured import ConfiguredServer
 from tests.dev.stranger import Stranger
 from tests.shipped.broker import RIVVEN
+from tests.shipped.command import execute
 from tests.shipped.dev import DevBroker
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly_variants]
@@ -23,14 +24,8 @@ CONFIG, ADDRESS, DATA_DIRECTORY, NO_CREDENTIALS, STORAGE = 3, 4, 5, 6, 7
 
 def refused(dev: DevBroker, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Start a server that is expected to give up, beside `dev` or after it."""
-    return subprocess.run(
-        [RIVVEN, "server", "--dev", *arguments],
-        cwd=dev.directory,
-        env=dev.server_environment,
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=False,
+    return execute(
+        [RIVVEN, "server", "--dev", *arguments], cwd=dev.directory, env=dev.server_environment, timeout=30
     )
 
 
@@ -128,9 +123,7 @@ def test_no_user(tmp_path: Path) -> None:
 def test_unknown_key(tmp_path: Path) -> None:
     path = tmp_path / "rivven.yaml"
     path.write_text("data_dri: x\nlisteners: [{name: a, bind: '127.0.0.1:0', protocol: sasl_ssl}]\n")
-    done = subprocess.run(
-        [RIVVEN, "server", "--config", path], capture_output=True, text=True, timeout=30, check=False
-    )
+    done = execute([RIVVEN, "server", "--config", path], timeout=30)
     assert done.returncode == CONFIG
     assert f"{path}: data_dri: unknown key; did you mean data_dir?" in done.stderr
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import subprocess
 from pathlib import Path
 
 import click
@@ -13,6 +12,7 @@ import yaml
 
 from rivven_cli.main import cli
 from tests.shipped.broker import RIVVEN
+from tests.shipped.command import execute
 from tests.shipped.pki import make_pki
 
 pytestmark = pytest.mark.nightly
@@ -42,7 +42,7 @@ CONFIGURATIONS = [text for text in fenced("yaml") if set(yaml.safe_load(text)) <
 
 def rivven(*arguments: object, code: int = 0) -> str:
     command = [str(RIVVEN), *map(str, arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     assert done.returncode == code, f"{command}: {done.returncode} {done.stdout}{done.stderr}"
     return done.stdout + done.stderr
 

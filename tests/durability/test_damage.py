@@ -12,6 +12,7 @@ from confluent_kafka import Producer
 
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 pytestmark = [pytest.mark.slow, pytest.mark.durability]
 
@@ -43,9 +44,7 @@ def values(broker: ShippedBroker, topic: str) -> list[int]:
 
 
 def rivven(*arguments: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [RIVVEN, *map(str, arguments)], capture_output=True, text=True, timeout=60, check=False
-    )
+    return execute([RIVVEN, *map(str, arguments)])
 
 
 def flip(path: Path, at: int = -60) -> bytes:

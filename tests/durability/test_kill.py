@@ -21,6 +21,7 @@ from tests.durability.ledger import Ledger
 from tests.durability.load import PARTITIONS, SETTLE_SECONDS_MAX, Load, Site, stored
 from tests.interop.reference import Reference
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.on_disk import segments
 
 pytestmark = pytest.mark.durability
@@ -128,17 +129,10 @@ def test_a_clean_stop_keeps_everything_too(site: Site) -> None:
 
 def test_verify_finds_nothing_wrong_offline(site: Site) -> None:
     """The offline checker agrees after all those recoveries."""
-    import subprocess
 
     from tests.shipped.broker import RIVVEN
 
     assert site.broker.stop() == 0
-    done = subprocess.run(
-        [RIVVEN, "log", "verify", Path(site.broker.data)],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = execute([RIVVEN, "log", "verify", Path(site.broker.data)])
     site.broker.start()
     assert done.returncode == 0, done.stdout + done.stderr

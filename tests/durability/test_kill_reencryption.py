@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import random
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from tests.durability.ledger import Ledger
 from tests.durability.load import PARTITIONS, SETTLE_SECONDS_MAX, Load, Site, stored
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.on_disk import segments
 
 pytestmark = [pytest.mark.durability, pytest.mark.nightly]
@@ -122,6 +122,6 @@ def test_verify_finds_nothing_wrong_offline(rewritten: Rewritten) -> None:
     broker = rewritten.site.broker
     assert broker.stop() == 0
     command = [RIVVEN, "log", "verify", Path(broker.data)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     broker.start()
     assert done.returncode == 0, done.stdout + done.stderr

@@ -22,11 +22,11 @@ _names = itertools.count()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
+    here = f"{Path(__file__).parent}/"
     # Sockets the clients forget to close after a refused connection are theirs to fix, not this suite's.
     forgiving = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
     for item in items:
-        if here in item.path.parents:
+        if str(item.path).startswith(here):
             item.add_marker(pytest.mark.interop)
             item.add_marker(forgiving)
 

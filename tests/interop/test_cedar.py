@@ -23,6 +23,7 @@ from confluent_kafka.admin import (
 from rivven.audit.events import timestamp
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
 from tests.shipped.running_time import running_time
 
@@ -101,9 +102,7 @@ class World:
             self.policies.parent / account.user
         )
         command = ["--command-config", properties, "--admin-url", self.broker.admin_url()]
-        return subprocess.run(
-            [RIVVEN, *command, *words], capture_output=True, text=True, timeout=30, check=False
-        )
+        return execute([RIVVEN, *command, *words], timeout=30)
 
     def metric(self, name: str) -> float:
         host, port = self.broker.metrics_address()

@@ -27,6 +27,7 @@ from rivven.types import ResourceType as ResourceKind
 from tests.conformance.client import Client
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.slow
@@ -44,17 +45,8 @@ class Cli:
 
     def __call__(self, *arguments: str, text: str | None = None) -> subprocess.CompletedProcess[str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
-        return subprocess.run(
-            [RIVVEN, "--command-config", self.properties, *arguments],
-            input=text,
-            stdin=subprocess.DEVNULL if text is None else None,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_SECONDS_MAX,
-            check=False,
-            cwd=self.home,
-            env=environment,
-        )
+        command = [RIVVEN, "--command-config", self.properties, *arguments]
+        return execute(command, input=text, timeout=COMMAND_SECONDS_MAX, cwd=self.home, env=environment)
 
     def ok(self, *arguments: str, text: str | None = None) -> str:
         done = self(*arguments, text=text)
@@ -402,13 +394,10 @@ def test_a_named_profile_is_used(broker: ShippedBroker, tmp_path: Path) -> None:
         f"    sasl.username: {connection.account.user}\n    sasl.password: env:TEST_SECRET\n"
         f"    ssl.ca.location: {connection.ca}\n"
     )
-    done = subprocess.run(
+    done = execute(
         [RIVVEN, "cluster", "info", "-o", "json"],
         env={**os.environ, "XDG_CONFIG_HOME": str(tmp_path), "TEST_SECRET": connection.account.password},
-        capture_output=True,
-        text=True,
         timeout=COMMAND_SECONDS_MAX,
-        check=False,
     )
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["controller"] == 1

@@ -11,6 +11,7 @@ import pytest
 
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.slow
@@ -18,13 +19,7 @@ pytestmark = pytest.mark.slow
 
 def bench(connection: Connection, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     file = connection.librdkafka_file(directory / "client.properties")
-    return subprocess.run(
-        [RIVVEN, "--command-config", file, "bench", *arguments, "-o", "json"],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
+    return execute([RIVVEN, "--command-config", file, "bench", *arguments, "-o", "json"], timeout=120)
 
 
 @pytest.mark.parametrize(

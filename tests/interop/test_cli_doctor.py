@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ import pytest
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 from tests.shipped.ports import free_port
 
@@ -22,13 +22,7 @@ pytestmark = pytest.mark.slow
 def doctor(connection: Connection, tmp_path: Path, *options: str) -> tuple[int, dict[str, dict[str, Any]]]:
     """The exit code, and the last finding of each kind."""
     file = connection.librdkafka_file(tmp_path / "client.properties")
-    done = subprocess.run(
-        [RIVVEN, "--command-config", file, "doctor", "-o", "json", *options],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = execute([RIVVEN, "--command-config", file, "doctor", "-o", "json", *options])
     assert done.stderr == ""
     return done.returncode, {load["check"]: load for load in json.loads(done.stdout)}
 

@@ -12,6 +12,7 @@ import pytest
 
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.slow
@@ -27,15 +28,7 @@ class Cli:
             more.write(f"admin.url={admin_url}\n")
 
     def __call__(self, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [RIVVEN, "--command-config", self.file, *arguments],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-            env={**os.environ, **environment},
-        )
+        return execute([RIVVEN, "--command-config", self.file, *arguments], env={**os.environ, **environment})
 
     def json(self, *arguments: str) -> Any:
         done = self(*arguments, "-o", "json")

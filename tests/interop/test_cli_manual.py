@@ -9,7 +9,6 @@ import json
 import os
 import re
 import shlex
-import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from confluent_kafka.admin import AdminClient
 from tests.dev.test_manual import documented_commands
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.command import execute
 
 pytestmark = pytest.mark.nightly
 
@@ -146,13 +146,9 @@ class Typist:
 
     def types(self, line: str, expected: str) -> None:
         words = [word.format(**self.values) for word in shlex.split(line)]
-        done = subprocess.run(
+        done = execute(
             [RIVVEN, "--command-config", self.profile, *words],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
             timeout=SECONDS_MAX,
-            check=False,
             cwd=self.directory,
             env={**os.environ, "XDG_CONFIG_HOME": str(self.directory)},
         )

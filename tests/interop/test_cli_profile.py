@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 
 class Home:
@@ -22,13 +23,9 @@ class Home:
 
     def __call__(self, *arguments: object, text: str = "") -> subprocess.CompletedProcess[str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
-        return subprocess.run(
+        return execute(
             [RIVVEN, *map(str, arguments)],
             input=text,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
             cwd=self.directory,
             env={**environment, "XDG_CONFIG_HOME": str(self.directory)},
         )

@@ -13,6 +13,7 @@ import pytest
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
 from tests.shipped.broker import RIVVEN
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 
@@ -23,12 +24,8 @@ class Cli:
         self.file = connection.librdkafka_file(directory / "client.properties")
 
     def __call__(self, *arguments: object, content: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run(
-            [RIVVEN, "--command-config", self.file, *map(str, arguments)],
-            input=content,
-            capture_output=True,
-            timeout=60,
-            check=False,
+        return execute(
+            [RIVVEN, "--command-config", self.file, *map(str, arguments)], input=content, text=False
         )
 
     def ok(self, *arguments: object, content: bytes = b"") -> bytes:
@@ -131,11 +128,8 @@ def test_formats_print_what_kcat_prints(cli: Cli, kcat: str, topic: str) -> None
     cli.ok("produce", topic, "--key", "k", "--tombstone")
     form = r"%t|%p|%o|%k|%K|%s|%S|%T|%h|%R|%%|\x4g\65\q\n\\" + "\\"
     ours = cli.ok("consume", topic, "--from-beginning", "--exit-at-end", "-f", form)
-    theirs = subprocess.run(
-        [kcat, "-F", cli.file, "-C", "-t", topic, "-e", "-q", "-f", form],
-        capture_output=True,
-        timeout=60,
-        check=True,
+    theirs = execute(
+        [kcat, "-F", cli.file, "-C", "-t", topic, "-e", "-q", "-f", form], check=True, text=False
     )
     assert ours == theirs.stdout
     assert ours.count(b"\n") == 3

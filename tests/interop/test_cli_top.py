@@ -12,6 +12,7 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer
 
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
 SECONDS_MAX = 30.0
@@ -29,11 +30,8 @@ def test_a_view_as_data(user: Connection, topic: str, tmp_path: Path) -> None:
         message = consumer.poll(1)
     consumer.commit(message, asynchronous=False)
     file = user.librdkafka_file(tmp_path / "client.properties")
-    done = subprocess.run(
+    done = execute(
         [RIVVEN, "--command-config", file, "top", "--count", "2", "--interval", "0.2", "-o", "json"],
-        capture_output=True,
-        text=True,
-        timeout=60,
         check=True,
     )
     consumer.close()

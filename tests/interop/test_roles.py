@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,6 +25,7 @@ from confluent_kafka.admin import (
 from tests.conformance.web import web_of
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.running_time import running_time
 
@@ -75,13 +75,7 @@ class World:
     def cli(self, *words: str, account: Account | None = None, status: int = 0) -> str:
         """Run the command as the administrator unless said otherwise; its output."""
         connection = self.broker.connection(account=account)
-        done = subprocess.run(
-            [RIVVEN, "--command-config", self._properties(connection), *words],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
+        done = execute([RIVVEN, "--command-config", self._properties(connection), *words], timeout=30)
         assert done.returncode == status, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout if status == 0 else done.stderr
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ from confluent_kafka.admin import (
 
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
@@ -99,9 +99,7 @@ def compared(broker: ShippedBroker) -> dict[str, float]:
 
 def replayed(broker: ShippedBroker, tried: Path, option: str = "--policies") -> tuple[int, dict[str, Any]]:
     command = ["authz", "replay", "--since", "1h", option, tried, "--audit-log", broker.data / "audit"]
-    done = subprocess.run(
-        [RIVVEN, *command, "-o", "json"], capture_output=True, text=True, timeout=60, check=False
-    )
+    done = execute([RIVVEN, *command, "-o", "json"])
     assert done.stdout, done.stderr
     return done.returncode, json.loads(done.stdout)
 
@@ -157,7 +155,7 @@ def test_recorded_decisions_stay_under_the_rules_that_made_them(
     assert produce(broker, "mine") is None
     properties = broker.connection().librdkafka_file(tmp_path / "admin")
     command = [RIVVEN, "--command-config", properties, "acl", "list", "-o", "json"]
-    listed = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True).stdout
+    listed = execute(command, timeout=30, check=True).stdout
     rules = tmp_path / "acl.json"
     rules.write_text(listed)
     deadline = time.monotonic() + WAIT
@@ -208,7 +206,7 @@ def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> Non
 
         def cli(*words: str) -> str:
             command = [RIVVEN, "--command-config", properties, *words]
-            return subprocess.run(command, capture_output=True, text=True, timeout=30, check=True).stdout
+            return execute(command, timeout=30, check=True).stdout
 
         grant = ("acl", "add", "--principal", "user:writer", "--action", "produce", "--allow")
         cli(*grant, "--resource", "topic:orders-*")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -29,6 +28,7 @@ from tests.interop.programs import JavaPrograms
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.running_time import running_time
 
@@ -351,7 +351,7 @@ def test_the_command_line(
 
     def rivven(*arguments: str, code: int = 0) -> Any:
         command = [RIVVEN, "--command-config", file, "auth", "token", *arguments, "-o", "json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path)
+        done = execute(command, cwd=tmp_path)
         assert done.returncode == code, f"{arguments}: {done.stdout}{done.stderr}"
         return json.loads(done.stdout) if code == 0 else done.stderr
 

@@ -17,7 +17,6 @@ import os
 import shlex
 import signal
 import subprocess
-import sys
 import tarfile
 import tempfile
 import time
@@ -27,11 +26,11 @@ from typing import Any
 
 import yaml
 
+from tests.shipped.command import RIVVEN, Process, execute, spawn
 from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.ports import free_port
 
-RIVVEN = Path(sys.executable).with_name("rivven")
 ADMIN = "admin"
 START_SECONDS_MAX = 30.0  # the budget is half a second; CI machines are shared
 STOP_SECONDS_MAX = 30.0  # the broker's own shutdown deadline
@@ -81,7 +80,7 @@ class ShippedBroker:
         self._ready_path = directory / "ready.json"
         self.program = RIVVEN
         """What is started as the broker."""
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
         self._config = self._configuration(FAST_SETTINGS | dict(settings or {}), protocols)
         self.change(**extra or {})
 
@@ -114,7 +113,7 @@ class ShippedBroker:
     def init(self) -> None:
         """Store the administrator's verifier offline and remember the password printed once."""
         command = [RIVVEN, "server", "init", "--config", self.config_path, "--admin", ADMIN, "-o", "json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+        done = execute(command, timeout=30)
         assert done.returncode == 0, f"{shlex.join(map(str, command))}: {done.stdout}{done.stderr}"
         self.admin = Account(ADMIN, json.loads(done.stdout)["password"])
 
@@ -138,14 +137,7 @@ class ShippedBroker:
         self._choose_ports()
         command = [self.program, "server", "--config", self.config_path, "--ready-file", self._ready_path]
         with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                command,
-                stdout=log,
-                stderr=log,
-                stdin=subprocess.DEVNULL,
-                cwd=self.directory,
-                env=_environment(),
-            )
+            self._process = spawn(command, log, cwd=self.directory, env=_environment())
 
     def stop(self) -> int:
         """SIGTERM, wait for the end, return the exit code."""

@@ -6,12 +6,12 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
 from tests.shipped.broker import RIVVEN
+from tests.shipped.command import Process, spawn
 
 START_SECONDS_MAX = 30.0
 STOP_SECONDS_MAX = 30.0
@@ -45,21 +45,15 @@ class DevBroker:
         if has_ipv6_loopback():
             self.server_environment["RIVVEN_LISTENERS__1__BIND"] = f"[::1]:{port}"
         self.ready: dict[str, object] = {}
-        self._process: subprocess.Popen[str] | None = None
+        self._process: Process | None = None
 
     def start(self, arguments: Sequence[str] = ()) -> DevBroker:
         """Start and wait until clients are served."""
         ready = self.directory / "ready.json"
         ready.unlink(missing_ok=True)
         with (self.directory / "stdout.txt").open("w") as output:
-            self._process = subprocess.Popen(
-                [RIVVEN, "server", "--dev", "--ready-file", ready, *arguments],
-                cwd=self.directory,
-                env=self.server_environment,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                text=True,
-            )
+            command = [RIVVEN, "server", "--dev", "--ready-file", ready, *arguments]
+            self._process = spawn(command, output, cwd=self.directory, env=self.server_environment)
         deadline = time.monotonic() + START_SECONDS_MAX
         while not ready.exists():
             if self._process.poll() is not None or time.monotonic() > deadline:

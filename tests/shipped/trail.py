@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 WAIT_SECONDS_MAX = 10.0
 Event = dict[str, Any]
@@ -49,6 +49,6 @@ def assert_chained(lines: Sequence[bytes]) -> None:
 def rivven_audit(*arguments: object, code: int = 0) -> str:
     """`rivven audit ...`; its output."""
     command = [str(RIVVEN), "audit", *map(str, arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     assert done.returncode == code, f"{command}: {done.returncode} {done.stdout}{done.stderr}"
     return done.stdout

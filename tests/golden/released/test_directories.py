@@ -6,7 +6,6 @@ for these tests alone.
 
 from __future__ import annotations
 
-import subprocess
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,8 +15,10 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+from tests.conformance.client import Client
 from tests.conformance.encrypted import encryption
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker, unpack
+from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 
 pytestmark = pytest.mark.slow
@@ -35,7 +36,7 @@ def broker(
     """This version on a copy of the directory. Nothing in it may end by its age, whenever the test runs."""
     extra = {
         "storage": encryption(enabled=request.param == "encrypted"),
-        "authorization": {"super_users": [f"User:{ADMIN}"], "authorizers": ["acl", "rbac"]},
+        "authorization": {"super_users": [f"User:{ADMIN}", "User:operator"], "authorizers": ["acl", "rbac"]},
         "audit": {"retention": {"max_age_days": None}},
     }
     made = ShippedBroker(
@@ -47,6 +48,9 @@ def broker(
         unpack(archive, made.directory)
     made.admin = Account(ADMIN, PASSWORD)
     with made:
+        # The stored password has so many hash rounds that each connection of librdkafka takes two seconds.
+        with Client(made.connection()) as admin:
+            made.admin = admin.create_user("operator")
         yield made
 
 
@@ -92,6 +96,7 @@ def test_new_records_follow_the_old_ones_over_a_restart(broker: ShippedBroker) -
     producer.produce("latest", b"new", b"new", partition=0)
     assert producer.flush(SECONDS_MAX) == 0
     broker.restart()
+    Client(broker.connection(account=Account(ADMIN, PASSWORD))).close()  # The old login still works.
     records = stored(broker.connection(), "latest", 0)
     assert [offset for offset, *_ in records] == list(range(21))
     assert records[-1][2:4] == (b"new", b"new")
@@ -101,5 +106,5 @@ def test_new_records_follow_the_old_ones_over_a_restart(broker: ShippedBroker) -
 def test_the_audit_trail_is_one_chain_from_then_to_now(broker: ShippedBroker) -> None:
     """The plain directory was made without a trail: the key that signs it would lie there readably."""
     command = [RIVVEN, "audit", "verify", broker.data / "audit"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = execute(command)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,82 @@
+"""The program behind `tests.shipped.command`: it imports Rivven once and forks one `rivven` for each request.
+
+Its standard input is a socket. A request holds the arguments, the directory, the environment and the three
+standard streams. The answer is the id of the new process.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib
+import json
+import os
+import runpy
+import socket
+import sys
+from contextlib import suppress
+
+REQUEST_BYTES_MAX = 1 << 20
+
+# What commands import late. A module that is missing here only costs time.
+MODULES = (
+    "confluent_kafka.admin",
+    "pkgutil",
+    "pydantic.v1",
+    "rivven.app.first_start",
+    "rivven.app.serve",
+    "rivven.config.load",
+    "rivven.config.strict_yaml",
+    "rivven.http.admin.application",
+    "rivven.http.admin.catalogue",
+    "rivven.http.exposition",
+    "watchfiles",
+)
+
+
+def import_rivven() -> None:
+    gc.disable()
+    from rivven.config.models import Config
+    from rivven_cli.main import COMMANDS
+
+    for name in (*MODULES, *(place.module for place in COMMANDS.values())):
+        importlib.import_module(name)
+    with suppress(ImportError):
+        importlib.import_module("uvloop")
+    Config.model_rebuild()
+    gc.freeze()
+    gc.enable()
+
+
+def fork_on_request() -> tuple[bytes, list[int]]:
+    """Returns only in a new process. Its parent ends at once, so that the test can adopt it."""
+    with socket.socket(fileno=os.dup(0)) as requests:
+        while True:
+            request, streams, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 3)
+            if not request:
+                os._exit(0)
+            if os.fork() == 0:
+                if (pid := os.fork()) == 0:
+                    return request, streams
+                requests.send(b"%d" % pid)
+                os._exit(0)
+            for stream in streams:
+                os.close(stream)
+            os.wait()
+            requests.send(b"adopted")
+
+
+def main() -> None:
+    import_rivven()
+    request, streams = fork_on_request()
+    for number, stream in enumerate(streams):
+        os.dup2(stream, number)
+        os.close(stream)
+    sys.argv, directory, environment = json.loads(request)
+    os.chdir(directory)
+    os.environ.clear()
+    os.environ.update(environment)
+    runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()
