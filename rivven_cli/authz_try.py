@@ -39,39 +39,15 @@ _REPLAY_COLUMNS = (
 
 def _candidate_options(command: Command) -> Command:
     """The options that say which rules are tried."""
-    for option in (
-        click.option(
-            "--schema",
-            type=click.Path(path_type=Path, exists=True, dir_okay=False),
-            metavar="FILE",
-            help="A schema of your own for the policies.",
-        ),
-        click.option(
-            "--rbac",
-            type=click.Path(path_type=Path, exists=True, dir_okay=False),
-            metavar="FILE",
-            help="A roles file: its roles decide, and policies may name them.",
-        ),
-        click.option(
-            "--acls",
-            type=click.Path(path_type=Path, exists=True, dir_okay=False),
-            metavar="FILE",
-            help="Access rules as `rivven acl list -o json` prints them.",
-        ),
-        click.option(
-            "--roles",
-            type=click.Path(path_type=Path, exists=True, dir_okay=False),
-            metavar="FILE",
-            help="A roles file that only policies look into: roles alone permit nothing.",
-        ),
-        click.option(
-            "--policies",
-            type=click.Path(path_type=Path, exists=True, file_okay=False),
-            metavar="DIR",
-            help="A directory of Cedar policies.",
-        ),
+    for name, kind, text in (
+        ("--schema", "FILE", "A schema of your own for the policies."),
+        ("--rbac", "FILE", "A roles file: its roles decide, and policies may name them."),
+        ("--acls", "FILE", "Access rules as `rivven acl list -o json` prints them."),
+        ("--roles", "FILE", "A roles file that only policies look into: roles alone permit nothing."),
+        ("--policies", "DIR", "A directory of Cedar policies."),
     ):
-        command = option(command)
+        path = click.Path(path_type=Path, exists=True, file_okay=kind == "FILE", dir_okay=kind == "DIR")
+        command = click.option(name, type=path, metavar=kind, help=text)(command)
     return command
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import re
 import sys
 import time
@@ -13,7 +12,7 @@ import click
 
 from rivven.text import visible
 from rivven_cli import completing
-from rivven_cli.output import output_option, show_next
+from rivven_cli.output import output_option, show_next, text_or_base64
 from rivven_cli.pairs import point_in_time
 from rivven_cli.progress import Progress
 from rivven_cli.record_format import RecordFormat
@@ -165,19 +164,10 @@ def _facts(record: Received) -> dict[str, Any]:
         "partition": record.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
-        **_named("key", record.key),
-        **_named("value", record.value),
-        "headers": [{"name": name, **_named("value", value)} for name, value in record.headers],
+        **text_or_base64("key", record.key),
+        **text_or_base64("value", record.value),
+        "headers": [{"name": name, **text_or_base64("value", value)} for name, value in record.headers],
     }
-
-
-def _named(name: str, value: bytes | None) -> dict[str, str | None]:
-    if value is None:
-        return {name: None}
-    try:
-        return {name: value.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
 def _text(value: bytes | None) -> str:

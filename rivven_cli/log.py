@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 from dataclasses import asdict
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import confirm, done, output_option, show_one, show_rows, text_or_base64, yes_option
 from rivven_cli.progress import Progress
 
 if TYPE_CHECKING:
@@ -237,19 +236,10 @@ def _record(record: Record) -> dict[str, Any]:
     return {
         "offset": record.offset,
         "timestamp_ms": record.timestamp,
-        **_bytes("key", record.key),
-        **_bytes("value", record.value),
-        "headers": [{"name": str(name), **_bytes("value", value)} for name, value in record.headers],
+        **text_or_base64("key", record.key),
+        **text_or_base64("value", record.value),
+        "headers": [{"name": str(name), **text_or_base64("value", value)} for name, value in record.headers],
     }
-
-
-def _bytes(name: str, value: bytes | memoryview | None) -> dict[str, str | None]:
-    if value is None:
-        return {name: None}
-    try:
-        return {name: bytes(value).decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
 def _codec(codec: int) -> str:

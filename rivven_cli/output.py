@@ -5,6 +5,7 @@ Names come from a broker and so from strangers: `rivven.text` keeps them from be
 
 from __future__ import annotations
 
+import base64
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
@@ -104,3 +105,13 @@ def _cells(text: str) -> int:
 
 def _print_data(output: str, value: Any) -> None:
     click.echo(json_text(value, indent=2) if output == "json" else yaml_text(value).rstrip("\n"))
+
+
+def text_or_base64(name: str, value: bytes | memoryview | None) -> dict[str, str | None]:
+    """A key or value for JSON: as text under `name`, or under `name_base64` if it is not UTF-8."""
+    if value is None:
+        return {name: None}
+    try:
+        return {name: bytes(value).decode()}
+    except UnicodeDecodeError:
+        return {f"{name}_base64": base64.b64encode(value).decode()}

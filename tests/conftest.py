@@ -17,6 +17,7 @@ import pytest
 from hypothesis import settings
 
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
+from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
 
 # No test is about speed (benches/ is), and machines are shared. Only runs with long seeds try new examples,
@@ -129,3 +130,8 @@ def java() -> JavaPrograms:
     if programs is None:
         pytest.skip(reason)
     return programs
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
+    return ClientAuthority(tmp_path_factory.mktemp("clients"))

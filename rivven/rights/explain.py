@@ -32,7 +32,7 @@ from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, USER
 from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation
 from rivven.rights.operations import ALLOWED_BITS, VALID_OPERATIONS
 from rivven.rights.rbac import ENGINE as RBAC
-from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of
+from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
 from rivven.types import WILDCARD, AclBinding, Operation, PatternType, Permission, Principal
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
@@ -179,11 +179,11 @@ class Explainer:
         """The principals to pass to `holds`, in order: the users, and those named in rules, bindings and
         policies. ``user:*`` stands for everybody."""
         found = {f"user:{name}": None for name in self._users.names()}
-        found |= {_word(principal): None for principal in self._chain.super_users}
-        found |= {_word(binding.member): None for binding in self._roles.bindings()}
+        found |= {member_text(principal): None for principal in self._chain.super_users}
+        found |= {member_text(binding.member): None for binding in self._roles.bindings()}
         for principal in {rule.principal for rule in self._rules()[1]}:
             if principal.startswith(("User:", "Group:")):
-                found[_word(principal)] = None
+                found[member_text(principal)] = None
         for engine in self._policies():
             for policy in engine.policies:
                 named = policy.mentions.entities
@@ -295,11 +295,6 @@ def _member(subject: Subject) -> str:
     if subject.principal.name == _NOBODY and subject.groups:
         return f"group:{subject.groups[0]}"
     return f"user:{subject.principal.name}"
-
-
-def _word(principal: str) -> str:
-    kind, _, name = principal.partition(":")
-    return f"{kind.lower()}:{name}"
 
 
 def _quoted(text: str) -> str:

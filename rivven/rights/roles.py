@@ -288,3 +288,9 @@ def rules_of(
             kind, name, pattern_type = pattern
             rule = AclBinding(kind, name, pattern_type, principal, WILDCARD, operation, Permission.ALLOW)
             yield rule, place(number)
+
+
+def member_text(principal: str) -> str:
+    """A principal as people write a member: `user:alice` for `User:alice`."""
+    kind, _, name = principal.partition(":")
+    return f"{kind.lower()}:{name}"

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.utils import CryptographyDeprecationWarning
 
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
-from rivven.tls.files import CRL_BYTES_MAX, PEM_BYTES_MAX
+from rivven.tls.files import CRL_BYTES_MAX
 from rivven.tls.x509_names import distinguished_name
 
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
@@ -94,25 +94,11 @@ class RevocationListFacts:
     revoked: tuple[str, ...]
 
 
-def chain_expiry(path: Path) -> list[CertificateDates]:
-    """The dates of every certificate of a PEM file, in the order of the file, at least one.
-
-    Raises CertificateFileError.
-    """
-    try:
-        periods = [validity(der) for der in certificates_in(read_pem(path), BUNDLE_MAX)]
-    except MalformedCertificate as error:
-        raise CertificateFileError(f"{path}: {error}") from None
-    if not periods:
-        raise CertificateFileError(f"{path}: holds no PEM certificate")
-    return [CertificateDates(path, place, start, end) for place, (start, end) in enumerate(periods)]
-
-
 def certificate_facts(path: Path) -> list[CertificateFacts]:
     """Everything the certificates of a PEM file say; empty where it holds none. Raises
     CertificateFileError."""
     try:
-        found = certificates_in(read_pem(path, CRL_BYTES_MAX), BUNDLE_MAX + 1)
+        found = certificates_in(read_pem(path), BUNDLE_MAX + 1)
         if len(found) > BUNDLE_MAX:
             raise CertificateFileError(f"{path}: holds more than {BUNDLE_MAX} certificates")
         with warnings.catch_warnings():
@@ -134,7 +120,7 @@ def revocation_list_facts(path: Path) -> list[RevocationListFacts]:
 
 def revocation_lists_in(path: Path) -> list[x509.CertificateRevocationList]:
     """A file's revocation lists as library objects, for signature checks. Raises CertificateFileError."""
-    text, found, position = read_pem(path, CRL_BYTES_MAX), list[x509.CertificateRevocationList](), 0
+    text, found, position = read_pem(path), list[x509.CertificateRevocationList](), 0
     while (position := text.find(_CRL_BEGIN, position)) >= 0:
         end = text.find(_CRL_END, position)
         if end < 0:
@@ -147,15 +133,15 @@ def revocation_lists_in(path: Path) -> list[x509.CertificateRevocationList]:
     return found
 
 
-def read_pem(path: Path, bytes_max: int = PEM_BYTES_MAX) -> str:
+def read_pem(path: Path) -> str:
     """The text of a PEM file, bytes beyond ASCII replaced. Raises CertificateFileError."""
     try:
         with path.open("rb") as file:
-            content = file.read(bytes_max + 1)
+            content = file.read(CRL_BYTES_MAX + 1)
     except OSError as error:
         raise CertificateFileError(f"{path}: {error.strerror}") from None
-    if len(content) > bytes_max:
-        raise CertificateFileError(f"{path}: larger than {bytes_max} bytes")
+    if len(content) > CRL_BYTES_MAX:
+        raise CertificateFileError(f"{path}: larger than {CRL_BYTES_MAX} bytes")
     return content.decode("ascii", errors="replace").replace("\ufffd", "?")
 
 

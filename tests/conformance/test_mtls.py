@@ -30,11 +30,6 @@ BOTH = "sasl_and_ssl"
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
-
-
-@pytest.fixture(scope="module")
 def denied(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("denied") / "denied"
     path.write_text("# nobody yet\n")

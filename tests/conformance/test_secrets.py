@@ -62,22 +62,12 @@ def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
-
-
-@pytest.fixture(scope="module")
 def broker(
     tmp_path_factory: pytest.TempPathFactory, issuer: ScriptedIssuer, authority: ClientAuthority
 ) -> Iterator[ShippedBroker]:
     directory = tmp_path_factory.mktemp("secrets")
     directory.chmod(0o700)
-    mtls = {
-        "cert_path": str(directory / "pki" / "server.crt"),
-        "key_path": str(directory / "pki" / "server.key"),
-        "ca_path": str(authority.ca),
-        "client_auth": "required",
-    }
+    mtls = authority.required_by(directory)
     made = ShippedBroker(
         directory,
         settings={"connection.failed.authentication.delay.ms": 0},

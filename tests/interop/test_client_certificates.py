@@ -25,19 +25,9 @@ RULES = ["RULE:^CN=([^,]*),O=Shop$/$1@shop/L", "DEFAULT"]
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
-
-
-@pytest.fixture(scope="module")
 def mtls(tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority) -> Iterator[ShippedBroker]:
     directory = tmp_path_factory.mktemp("mtls")
-    tls = {
-        "cert_path": str(directory / "pki" / "server.crt"),
-        "key_path": str(directory / "pki" / "server.key"),
-        "ca_path": str(authority.ca),
-        "client_auth": "required",
-    }
+    tls = authority.required_by(directory)
     extra = {
         "listeners": [
             {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},

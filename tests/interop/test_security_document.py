@@ -104,22 +104,12 @@ def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
-
-
-@pytest.fixture(scope="module")
 def documented(
     tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority, issuer: ScriptedIssuer
 ) -> Iterator[ShippedBroker]:
     """A broker with every way in; names from outside carry their prefixes."""
     directory = tmp_path_factory.mktemp("documented")
-    tls = {
-        "cert_path": str(directory / "pki" / "server.crt"),
-        "key_path": str(directory / "pki" / "server.key"),
-        "ca_path": str(authority.ca),
-        "client_auth": "required",
-    }
+    tls = authority.required_by(directory)
     extra = {
         "listeners": [
             {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl", "sasl": MECHANISMS},

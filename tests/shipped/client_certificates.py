@@ -13,6 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from tests.shipped.authority import Issued
+
 _numbers = itertools.count(1)
 
 
@@ -56,6 +58,15 @@ class ClientAuthority:
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
+    def required_by(self, broker: Path) -> dict[str, str]:
+        """The `tls` of a listener that demands our certificates, for a `ShippedBroker` in that directory."""
+        return {
+            "cert_path": str(broker / "pki" / "server.crt"),
+            "key_path": str(broker / "pki" / "server.key"),
+            "ca_path": str(self.ca),
+            "client_auth": "required",
+        }
+
     def issue(
         self,
         *names: str,
@@ -76,18 +87,7 @@ class ClientAuthority:
         if alternatives:
             builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
-        stem = f"client-{next(_numbers)}"
-        files = ClientFiles(self._directory / f"{stem}.crt", self._directory / f"{stem}.key")
-        files.certificate.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-        files.key.touch(mode=0o600)
-        files.key.write_bytes(
-            key.private_bytes(
-                serialization.Encoding.PEM,
-                serialization.PrivateFormat.PKCS8,
-                serialization.NoEncryption(),
-            )
-        )
-        return files
+        return ClientFiles(*Issued(certificate, key).write(self._directory, f"client-{next(_numbers)}"))
 
 
 def _builder(

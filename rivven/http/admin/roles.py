@@ -20,7 +20,7 @@ from rivven.core.actions import Permit, WordError, parse_member
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.rights.roles import Role, RoleDirectory
+from rivven.rights.roles import Role, RoleDirectory, member_text
 from rivven.types import Operation
 
 
@@ -101,9 +101,9 @@ class RoleRoutes:
         }
         return page(
             found.values(),
-            lambda binding: _word(binding.member),
+            lambda binding: member_text(binding.member),
             lambda binding: MemberInfo(
-                member=_word(binding.member), source=binding.source, where=binding.where
+                member=member_text(binding.member), source=binding.source, where=binding.where
             ),
             call.query,
         )
@@ -124,7 +124,7 @@ class RoleRoutes:
     async def grant(self, call: AdminRequest) -> ChangedMembers:
         role = self._find(call.path["name"])
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
-        return ChangedMembers(changed=[_word(member) for member in changed])
+        return ChangedMembers(changed=[member_text(member) for member in changed])
 
     async def revoke(self, call: AdminRequest) -> ChangedMembers:
         """A role that was deleted since may still be taken from somebody."""
@@ -143,7 +143,7 @@ class RoleRoutes:
             if held:
                 raise Problem(409, f"{member} has the role by a file: {held[0].where or held[0].source}")
             raise not_found(f"{member} does not have the role {name}")
-        return ChangedMembers(changed=[_word(member) for member in changed])
+        return ChangedMembers(changed=[member_text(member) for member in changed])
 
     def _find(self, name: str) -> Role:
         role = self._roles.find(name)
@@ -267,8 +267,3 @@ def _shown(role: Role) -> RoleInfo:
             PermissionEntry(resource=permit.resource, actions=list(permit.actions)) for permit in role.permits
         ],
     )
-
-
-def _word(principal: str) -> str:
-    kind, _, name = principal.partition(":")
-    return f"{kind.lower()}:{name}"

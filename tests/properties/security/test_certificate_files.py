@@ -20,7 +20,6 @@ from rivven.tls.crls import UnusableCrl, parse_crls
 from rivven.tls.inspection import (
     CertificateFileError,
     certificate_facts,
-    chain_expiry,
     revocation_list_facts,
 )
 from rivven.tls.trust import ClientTrust
@@ -47,7 +46,7 @@ def read_all(content: bytes) -> None:
     with tempfile.NamedTemporaryFile() as file:
         file.write(content)
         file.flush()
-        for read in (chain_expiry, certificate_facts, revocation_list_facts):
+        for read in (certificate_facts, revocation_list_facts):
             try:
                 read(Path(file.name))
             except CertificateFileError as error:

@@ -5,7 +5,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,7 @@ import pytest
 from rivven.core.file_events import FileEvents, Listener
 from rivven.core.file_places import Directory
 from tests.unit.descriptors import open_files
+from tests.unit.waiting import until
 
 LONG_S = 20.0
 
@@ -29,13 +30,6 @@ def threads() -> list[threading.Thread]:
 def instances() -> int:
     """Of inotify, that this process has."""
     return open_files().count("anon_inode:inotify")
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + LONG_S
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.01)
 
 
 async def hears(listener: Listener) -> None:

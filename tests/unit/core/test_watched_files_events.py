@@ -18,17 +18,11 @@ from rivven.core import file_places
 from rivven.core.file_events import FileEvents
 from rivven.core.file_places import Directory
 from rivven.core.watched_files import WatchedFiles
+from tests.unit.waiting import until
 
 LONG_S = 20.0
 NEVER_S = 3600.0
 INTERVAL_S = 0.05
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + LONG_S
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.01)
 
 
 class Run:

@@ -74,11 +74,6 @@ def test_names_as_java_spells_them(name: x509.Name, expected: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
-
-
-@pytest.fixture(scope="module")
 def shop(authority: ClientAuthority) -> ClientFiles:
     return authority.issue("shop", dns=["Shop.example.com"], uris=["spiffe://example.com/shop"])
 

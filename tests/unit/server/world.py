@@ -24,8 +24,6 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
     RequestHeader,
-    parse_response,
-    parse_response_header,
     request_header_bytes,
     write_request,
 )
@@ -144,10 +142,6 @@ class Wired:
                 raise EOFError
             data += more
         return data
-
-    def last_metadata(self) -> Any:
-        _, position = parse_response_header(ApiKey.METADATA, METADATA_VERSION, self.last)
-        return parse_response(ApiKey.METADATA, METADATA_VERSION, self.last, position)
 
     def nothing_to_read(self) -> bool:
         try:

@@ -20,7 +20,6 @@ from rivven.tls.files import CRL_BYTES_MAX, PEM_BYTES_MAX
 from rivven.tls.inspection import (
     CertificateFileError,
     certificate_facts,
-    chain_expiry,
     revocation_list_facts,
 )
 from tests.shipped.pki import key_usage
@@ -247,7 +246,7 @@ def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
     file = tmp_path / "chain.pem"
     short = Recipe(CA.subject, CA.issuer, CA_KEY, CA_KEY, CA.extensions, 3 * DAY)
     file.write_bytes(b"a comment\n" + pem(LEAF.made(), short.made()))
-    found = chain_expiry(file)
+    found = [facts.dates for facts in certificate_facts(file)]
     assert [(item.path, item.place, item.not_after) for item in found] == [
         (file, 0, NOW + 10 * DAY),
         (file, 1, NOW + 3 * DAY),
@@ -259,31 +258,32 @@ def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
 def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
     file = tmp_path / "bundle.pem"
     file.write_bytes(pem(*[CA.made()] * 60))
-    assert len(chain_expiry(file)) == len(certificate_facts(file)) == 60
+    assert len(certificate_facts(file)) == 60
 
 
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"", "holds no PEM certificate"),
         (b"-----BEGIN CERTIFICATE-----\nAAAA", "no END line"),
         (b"-----BEGIN CERTIFICATE-----\nA*A=\n-----END CERTIFICATE-----\n", "base64"),
         (b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", "tag 0x0"),
-        (b" " * (PEM_BYTES_MAX + 1), "larger than"),
     ],
 )
 def test_what_is_no_certificate_is_refused_with_its_path(content: bytes, reason: str, tmp_path: Path) -> None:
     file = tmp_path / "bad.pem"
     file.write_bytes(content)
     with pytest.raises(CertificateFileError, match=reason) as caught:
-        chain_expiry(file)
+        certificate_facts(file)
     assert str(caught.value).startswith(f"{file}: ")
     assert "\n" not in str(caught.value)
 
 
-def test_a_missing_file_and_a_directory_are_refused(tmp_path: Path) -> None:
+def test_a_huge_file_a_missing_one_and_a_directory_are_refused(tmp_path: Path) -> None:
+    (tmp_path / "huge.pem").write_bytes(b" " * (CRL_BYTES_MAX + 1))
+    with pytest.raises(CertificateFileError, match=r"huge\.pem: larger than"):
+        certificate_facts(tmp_path / "huge.pem")
     with pytest.raises(CertificateFileError, match="No such file"):
-        chain_expiry(tmp_path / "none.pem")
+        certificate_facts(tmp_path / "none.pem")
     with pytest.raises(CertificateFileError, match="Is a directory"):
         certificate_facts(tmp_path)
 
