@@ -274,6 +274,7 @@ FOLLOWED: dict[str, Callable[[int], tuple[str, str, dict[str, Any]]]] = {
 
 @pytest.mark.parametrize("what", FOLLOWED)
 @pytest.mark.nightly_variants
+@pytest.mark.slow
 def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str) -> None:
     most = value_of(ROWS[what])
     section, key, content = FOLLOWED[what](most + 1)

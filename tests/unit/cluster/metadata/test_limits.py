@@ -79,6 +79,7 @@ IDS = ["rules", "users", "quotas", "revocations", "roles", "members", "tokens", 
 
 
 @pytest.mark.parametrize(("most", "command", "code"), FILLED, ids=IDS)
+@pytest.mark.slow_variants
 def test_one_more_is_refused(most: int, command: Callable[[int], Any], code: ErrorCode) -> None:
     machine = MetadataMachine(BrokerValues(1, broker_defaults()))
 
