@@ -21,7 +21,7 @@ ELSEWHERE = (
     "~/.local/share/uv/python/cpython-%d.%d*/bin/python3",
 )
 # By their names; client certificates and revocation are told by the TLS handshake too.
-ABOUT = ("tls", "crl", "certificate", "authority", "x509")
+ABOUT = ("tls", "crl", "certificate", "authority", "x509", "/peers/")
 PROBE = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
 
 

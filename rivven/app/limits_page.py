@@ -198,6 +198,18 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("groups in a JWT", "identity.external_names:GROUPS_MAX", LOGIN_401),
         L("messages of one login", "identity.sasl:TOKENS_MAX", LOGIN),
     ),
+    "Between nodes": (
+        L("connections of non-members", "peers.listening:STRANGERS_MAX", CLOSED),
+        L("those from one address", "peers.listening:STRANGERS_PER_ADDRESS_MAX", CLOSED),
+        L("time for TLS and the login", "peers.listening:LOGIN_SECONDS_MAX", CLOSED, "seconds"),
+        L("difference of two clocks", "peers.login:CLOCK_OFFSET_SECONDS_MAX", "the login fails", "seconds"),
+        L("frame of the login", "peers.wire:LOGIN_FRAME_BYTES_MAX", CLOSED, "bytes"),
+        L("frame of a non-member", "peers.wire:GREET_FRAME_BYTES_MAX", CLOSED, "bytes"),
+        L("frame of a member", "peers.wire:FRAME_BYTES_MAX", CLOSED, "bytes"),
+        L("calls in progress on a connection", "peers.calls:CALLS_MAX", "`BROKER_NOT_AVAILABLE` (8)"),
+        L("unsent on a connection", "peers.calls:UNSENT_BYTES_MAX", "`BROKER_NOT_AVAILABLE` (8)", "bytes"),
+        L("addresses to join at", "config.cluster:JOIN_ADDRESSES_MAX", START, "", "cluster.join"),
+    ),
     "Configuration": (
         L("configuration file", "config.load:CONFIG_BYTES_MAX", START, "bytes"),
         L("levels of a configuration file", "config.strict_yaml:NESTING_MAX", START),

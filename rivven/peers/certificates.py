@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,6 +27,8 @@ from rivven.tls.trust import ClientTrust, Distrusted
 
 KEY_FILE = "peer.key"
 
+_NODE_NAME = re.compile("node-[0-9]+" + re.escape(NODE_DOMAIN))
+
 
 class Certificates(Struct, frozen=True):
     """What a node presents, and the authorities (DER) that it trusts."""
@@ -46,7 +49,7 @@ def node_names(certificate: bytes) -> list[str]:
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
         return []
-    return [name for name in names.get_values_for_type(x509.DNSName) if name.endswith(NODE_DOMAIN)]
+    return [name for name in names.get_values_for_type(x509.DNSName) if _NODE_NAME.fullmatch(name)]
 
 
 def node_key(data_dir: Path) -> EllipticCurvePrivateKey:

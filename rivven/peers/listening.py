@@ -15,7 +15,7 @@ from rivven.server.listener import ACCEPT_PAUSE_S
 
 STRANGERS_MAX: Final = 128
 STRANGERS_PER_ADDRESS_MAX: Final = 32
-LOGIN_SECONDS: Final = 5
+LOGIN_SECONDS_MAX: Final = 5
 GREET_SECONDS: Final = 60
 
 ACCEPTS_PER_TURN: Final = 8
@@ -33,7 +33,7 @@ class Stranger:
         self._admission = admission
         self._loop = asyncio.get_running_loop()
         self.opened_at = self._loop.time()
-        self._deadline = self._loop.call_later(LOGIN_SECONDS, self.abort, "its login took too long")
+        self._deadline = self._loop.call_later(LOGIN_SECONDS_MAX, self.abort, "its login took too long")
         admission.entered(self, wire.host)
         wire.on_close.append(self._leave)
 
@@ -74,8 +74,8 @@ class PeerListener:
         self._admission = Admission(
             max_connections=STRANGERS_MAX,
             max_connections_per_ip=STRANGERS_PER_ADDRESS_MAX,
-            handshake_timeout_s=LOGIN_SECONDS,
-            authentication_timeout_s=LOGIN_SECONDS,
+            handshake_timeout_s=LOGIN_SECONDS_MAX,
+            authentication_timeout_s=LOGIN_SECONDS_MAX,
         )
         self._listen()
 

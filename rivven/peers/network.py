@@ -18,7 +18,7 @@ from rivven.peers.calls import Answerer, Caller
 from rivven.peers.certificates import node_key
 from rivven.peers.credentials import Credentials, LiveCredentials
 from rivven.peers.dialling import CONNECT_SECONDS, Lane, connect
-from rivven.peers.listening import LOGIN_SECONDS, PeerListener, Stranger
+from rivven.peers.listening import LOGIN_SECONDS_MAX, PeerListener, Stranger
 from rivven.peers.login import Login, fingerprint_of
 from rivven.peers.refusals import Refusals
 from rivven.peers.wire import (
@@ -164,7 +164,7 @@ class PeerNetwork:
             wire.silent_ticks_max = round(CONNECT_SECONDS / TICK_S)
         login = Login(wire, own, self._roster, self._clock)
         try:
-            async with asyncio.timeout(LOGIN_SECONDS):
+            async with asyncio.timeout(LOGIN_SECONDS_MAX):
                 caller = Caller(wire, await login.as_client(node_id))
             self._enter(caller, login)
         except BaseException as error:

@@ -36,7 +36,7 @@ ALIVE_TICKS: Final = 3
 SILENT_TICKS: Final = 12
 
 TURN_BYTES: Final = 2 << 20
-"""The most that is read or written in one turn of the loop: about 2 ms."""
+"""After reading or writing this much, about 2 ms of work, a connection yields the loop."""
 
 RECORD_BYTES: Final = 16 << 10
 """The size of a full TLS record."""
@@ -218,7 +218,8 @@ class Wire:
         try:
             while unsent and written < TURN_BYTES:
                 first = unsent[0]
-                sent = write(first)
+                # OpenSSL remembers a partial write, and needs the same bytes again to finish it.
+                sent = write(first[:TURN_BYTES])
                 written += sent
                 if sent < len(first):
                     unsent[0] = first[sent:]

@@ -18,6 +18,8 @@ REFUSES_NOBODY = {
     "records.*": "how work on records is cut into pieces",
     "machine.*": "how journals are written",
     "server.*": "buffers and times of a connection",
+    "peers.dialling:*": "pauses, and messages that wait for a connection; Raft sends them again",
+    "peers.refusals:*": "what is left out of the log, which says so",
     "telemetry.*": "what is cut or dropped from logs and metrics, and says so",
     "testing.*": "for tests",
     "audit.*": "what is cut from an event, and says so; batches, times and memory",

@@ -152,3 +152,20 @@ async def test_a_silent_connection_is_replaced_and_an_idle_one_is_kept(
     await until(held[0].cancelled)
     assert await one.ask(2) == await one.ask(3) == b"ping"
     assert (cut.connections, idle.connections) == (2, 1)
+
+
+async def test_calls_in_progress_and_unsent_bytes_are_bounded(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven.peers.calls.CALLS_MAX", 1)
+    one, held = nodes.start(1), held_calls(nodes.start(2))
+    first = asyncio.create_task(one.ask(2, call=Call.QUORUM))
+    await until(lambda: held)
+    with pytest.raises(Unreachable, match="too many calls"):
+        await one.ask(2)
+    held[0].set_result([])
+    await first
+    message = bytes(15 << 20)
+    assert [one.links.cast(2, Call.SUBMIT, message) for _ in range(6)] == [True] * 5 + [False]
+    with pytest.raises(Unreachable, match="does not read"):
+        await one.ask(2)

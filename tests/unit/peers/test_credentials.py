@@ -1,0 +1,156 @@
+"""Secrets, keys and certificates: at the start, and when they change while a node runs."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hmac
+from pathlib import Path
+from string import ascii_letters
+
+import pytest
+
+from rivven.cluster.links import Buffers, Call, Incompatible, Unanswered
+from rivven.core.failures import StartFailed
+from rivven.peers.certificates import node_key, node_name
+from rivven.peers.secret import Secret
+from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Node, Nodes
+from tests.unit.waiting import until
+
+
+async def change(node: Node, *secrets: str) -> None:
+    node.configure(*secrets)
+    await until(lambda: node.links.secret_ids == tuple(Secret(secret).id for secret in secrets))
+
+
+@pytest.mark.parametrize(
+    "text", ["hunter2", ascii_letters[:40], "changeme" * 8, "A" * 44, ascii_letters + "!", "ä" * 50]
+)
+async def test_a_weak_secret_is_refused_without_being_shown(nodes: Nodes, text: str) -> None:
+    with pytest.raises(StartFailed, match=r"^cluster\.secret: too weak.*$") as caught:
+        nodes.start(1, text)
+    assert text not in caught.value.reason + caught.value.hint
+
+
+async def test_derived_keys_are_as_documented(nodes: Nodes) -> None:
+    """Stored data is sealed with them, so they may never change."""
+    raw = bytes(range(192, 256))
+
+    def hkdf(info: bytes) -> bytes:
+        return hmac.digest(hmac.digest(bytes(32), raw, "sha256"), info + b"\x01", "sha256")
+
+    for node_id, text in enumerate((base64.encodebytes(raw), base64.urlsafe_b64encode(raw).rstrip(b"="))):
+        keys = nodes.start(node_id, text.decode()).links.derived_keys(b"x")
+        assert keys == {hkdf(b"rivven secret id 1")[:8].hex(): hkdf(b"rivven derived 1 x")}
+
+
+def test_a_damaged_or_open_node_key_is_never_replaced(tmp_path: Path) -> None:
+    node_key(tmp_path)
+    path = tmp_path / "peer.key"
+    path.write_text("half")
+    with pytest.raises(StartFailed, match="damaged"):
+        node_key(tmp_path)
+    path.chmod(0o644)
+    with pytest.raises(StartFailed, match="chmod 600"):
+        node_key(tmp_path)
+    assert path.read_text() == "half"
+
+
+async def test_no_call_fails_in_any_step_of_a_rotation(nodes: Nodes) -> None:
+    one, two, old = nodes.start(1), nodes.start(2), nodes.start(3)
+    cable = await nodes.cable_to(2)
+    held: asyncio.Future[Buffers] = asyncio.Future()
+    two.links.serve(Call.QUORUM, lambda *_: held)
+    slow = asyncio.create_task(one.ask(2, call=Call.QUORUM))
+
+    async def talk() -> None:
+        while not cable.ended:
+            assert await one.ask(2) == await two.ask(1) == b"ping"
+            await asyncio.sleep(0.005)
+
+    talking = asyncio.create_task(talk())
+    for step in ((A, B), (B, A), (B,)):
+        assert await old.ask(1) == b"ping"
+        for node in (two, one):
+            await change(node, *step)
+            await one.links.greet(two.links.address, [], PATIENCE_S)
+            await two.links.greet(one.links.address, [], PATIENCE_S)
+    assert not cable.ended
+    held.set_result([b"late"])
+    assert await slow == b"late"
+    await talking
+    with pytest.raises(Incompatible):
+        await old.ask(1)
+    assert len([event for event in two.events if event.resource == "peers:cluster.secret"]) == 3
+
+
+async def test_a_caller_cannot_keep_a_connection_of_the_old_secret(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven.peers.calls.RETIRE_SECONDS", 0.01)
+    monkeypatch.setattr("rivven.peers.calls.Caller.retire", lambda _: None)
+    one, two = nodes.start(1), nodes.start(2, B)
+    await change(two, B, A)
+    await change(one, A, B)
+    two.links.serve(Call.QUORUM, lambda *_: asyncio.Future())
+    waiting = asyncio.create_task(one.ask(2, call=Call.QUORUM))
+    await one.ask(2)
+    await change(two, B)
+    with pytest.raises(Unanswered) as caught:
+        await waiting
+    assert "in time" not in caught.value.message
+
+
+async def test_a_bad_change_changes_nothing(nodes: Nodes) -> None:
+    one = nodes.start(1)
+    one.configure(B)
+    await one.reports("in one step")
+    one.configure(A, "short")
+    await one.reports("cluster.accepted_secret: too weak")
+    one.path.write_text(f"cluster: {{secret: '{B}'}}")
+    await one.reports("the section cluster is missing or wrong")
+    assert one.links.secret_ids == (Secret(A).id,)
+    assert B not in str(one.events)
+    (one.directory / "accepted_secret").write_text(B)
+    await until(lambda: len(one.links.secret_ids) == 2)
+
+
+async def test_the_environment_still_overrides_the_file(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RIVVEN_CLUSTER__SECRET", "env:RIVVEN_CLUSTER_SECRET")
+    monkeypatch.setenv("RIVVEN_CLUSTER_SECRET", A)
+    one = nodes.start(1)
+    one.configure("not used", B)
+    await until(lambda: one.links.secret_ids == (Secret(A).id, Secret(B).id))
+
+
+async def test_an_own_certificate_is_checked_at_the_start(
+    nodes: Nodes, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    authority = Authority()
+    with pytest.raises(StartFailed, match="must have the DNS name node-1"):
+        nodes.start(1, A, authority.issue(tmp_path, node_name(2)))
+    with pytest.raises(StartFailed, match="both server and client"):
+        nodes.start(1, A, authority.issue(tmp_path, node_name(1), "client"))
+    tls = authority.issue(tmp_path, node_name(1), days=3)
+    with pytest.raises(StartFailed, match="no authority of ca_path"):
+        nodes.start(1, A, {**tls, "ca_path": Authority("other").issue(tmp_path, "other")["ca_path"]})
+    nodes.start(1, A, tls)
+    await until(lambda: "ends in 3.0 days" in caplog.text)
+
+
+async def test_own_certificates_are_followed_and_the_node_key_stays(nodes: Nodes, tmp_path: Path) -> None:
+    old, new = Authority("old"), Authority("new")
+    one, two = (nodes.start(n, A, old.issue(tmp_path, node_name(n))) for n in (1, 2))
+    (tmp_path / f"{node_name(1)}.cert_path").write_text("half")
+    await one.reports("holds no PEM certificate")
+    await one.ask(2)
+    new.issue(tmp_path, node_name(1))
+    await one.reports("new files")
+    with pytest.raises(Incompatible, match="does not trust"):
+        await one.ask(2)
+    new.issue(tmp_path, node_name(2))
+    await two.reports("new files")
+    await one.ask(2)
+    assert [peer.fingerprint for peer in two.callers] == [one.links.fingerprint] * 2

@@ -1,0 +1,311 @@
+"""Who gets through the peers' port, and what the others are told."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from rivven.cluster.links import Call, Incompatible, Unreachable
+from rivven.config.tls import CertificatePair
+from rivven.config.values import parse_address
+from rivven.peers.certificates import Certificates, node_name
+from rivven.peers.credentials import Credentials
+from rivven.peers.listening import STRANGERS_PER_ADDRESS_MAX
+from rivven.peers.login import VERSIONS, Hello, Transcript
+from rivven.peers.refusals import PERIOD_S, REPORTS_MAX, Refusals
+from rivven.peers.secret import Secret
+from rivven.peers.wire import (
+    ALIVE,
+    ANSWER,
+    FRAME_BYTES_MAX,
+    GREET_FRAME_BYTES_MAX,
+    HEADER,
+    LOGIN,
+    LOGIN_FRAME_BYTES_MAX,
+    REQUEST,
+)
+from rivven.tls.files import read_authorities, read_pair
+from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Node, Nodes
+from tests.unit.waiting import until
+
+REFUSED = [(LOGIN, b"")]
+"""The one answer to every proof that fails."""
+
+
+def credentials(node_id: int, secret: str = A, tls: dict[str, str] | None = None) -> Credentials:
+    given = None
+    if tls is not None:
+        pair = CertificatePair(cert_path=Path(tls["cert_path"]), key_path=Path(tls["key_path"]))
+        given = Certificates(read_pair(pair, "tls"), read_authorities(Path(tls["ca_path"]), "tls"))
+    return Credentials(node_id, ec.generate_private_key(ec.SECP256R1()), {"": Secret(secret)}, given)
+
+
+class End:
+    """One end of a TLS connection, whose frames the test writes by hand."""
+
+    def __init__(self, nodes: Nodes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+        self.certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        nodes.callback(lambda: self.writer.transport.abort())  # It also keeps the writer alive.
+
+    def send(self, body: bytes, kind: int = LOGIN, code: int = 0) -> None:
+        self.writer.write(HEADER.pack(len(body), kind, code, 1) + body)
+
+    async def frame(self) -> tuple[int, bytes]:
+        size, kind, _, _ = HEADER.unpack(await self.reader.readexactly(HEADER.size))
+        return await self.frame() if kind == ALIVE else (kind, await self.reader.readexactly(size))
+
+    async def body(self) -> bytes:
+        return (await self.frame())[1]
+
+    async def rest(self) -> list[tuple[int, bytes]]:
+        """The frames until the connection closes."""
+        frames = []
+        with contextlib.suppress(asyncio.IncompleteReadError, OSError):
+            while True:
+                frames.append(await self.frame())
+        return frames
+
+    async def prove(self, node: Node, own: Credentials, role: bytes = b"client", **changes: object) -> bytes:
+        hello = Hello(
+            VERSIONS, own.node_id, "ours", node.now_ms(), bytes(32), own.public_key, b"hello", False
+        )
+        for name, value in changes.items():
+            setattr(hello, name, value)
+        return Transcript(own.certificate, self.certificate, await self.body()).prove(role, hello, own)
+
+
+async def dial(nodes: Nodes, node: Node, context: ssl.SSLContext) -> End:
+    return End(nodes, *await asyncio.open_connection(*parse_address(node.links.address), ssl=context))
+
+
+async def logged_in(nodes: Nodes, node: Node, **changes: object) -> End:
+    own = credentials(1)
+    end = await dial(nodes, node, own.client_context)
+    end.send(await end.prove(node, own, b"client", **changes))
+    assert await end.body()
+    return end
+
+
+async def pose_as(nodes: Nodes, own: Credentials) -> asyncio.Future[End]:
+    accepted: asyncio.Future[End] = asyncio.Future()
+    server = await asyncio.start_server(
+        lambda *streams: accepted.set_result(End(nodes, *streams)), "127.0.0.1", 0, ssl=own.server_context
+    )
+    nodes.callback(server.close)
+    nodes.addresses[own.node_id] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    return accepted
+
+
+@pytest.mark.parametrize("own_authority", [False, True])
+async def test_another_secret(nodes: Nodes, tmp_path: Path, own_authority: bool) -> None:
+    authority = Authority()
+    one, two = (
+        nodes.start(n, secret, authority.issue(tmp_path, node_name(n)) if own_authority else None)
+        for n, secret in ((1, A), (2, B))
+    )
+    with pytest.raises(Incompatible, match="cluster secret"):
+        await one.ask(2)
+    with pytest.raises(Incompatible, match="cluster secret"):
+        await one.links.greet(two.links.address, [], PATIENCE_S)
+    await two.reports("cluster secret")
+    assert not two.callers
+    assert not one.links.refuses(2)
+
+
+async def test_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes) -> None:
+    one, two = nodes.start(1), nodes.start(2)
+    one.cluster_id = "theirs"
+    with pytest.raises(Incompatible, match=r"node 1 belongs to another cluster \(theirs\)"):
+        await one.links.greet(two.links.address, [], PATIENCE_S)
+    one.cluster_id, two.refused[1], one.refused[2] = "", "unknown", "unknown"
+    peer, answer = await one.links.greet(two.links.address, [b"may I"], PATIENCE_S)
+    assert (peer.node_id, peer.cluster_id, peer.fingerprint) == (2, "ours", two.links.fingerprint)
+    assert answer == b"may I"
+
+
+async def test_another_node_at_the_address(nodes: Nodes) -> None:
+    one, nodes.addresses[2] = nodes.start(1), nodes.start(3).links.address
+    with pytest.raises(Unreachable, match="another node answers there: node-3"):
+        await one.ask(2)
+
+
+async def test_a_wrong_clock_is_named(nodes: Nodes) -> None:
+    one, two = nodes.start(1), nodes.start(2)
+    for minutes, words in ((10, "10 minutes ahead"), (-10_000_000, "10000000 minutes behind")):
+        one.ahead_ms = minutes * 60_000
+        with pytest.raises(Incompatible, match=f"the clock of node 1 is {words}"):
+            await one.ask(2)
+        await two.reports(words)
+    one.ahead_ms = 4 * 60_000
+    assert await one.ask(2) == b"ping"
+
+
+async def test_versions_must_overlap(nodes: Nodes) -> None:
+    two = nodes.start(2)
+    newer = await logged_in(nodes, two, versions=(1, 9))
+    newer.send(b"ping", REQUEST, Call.SUBMIT)
+    assert await newer.frame() == (ANSWER, b"ping")
+    too_new = await logged_in(nodes, two, versions=(8, 9))
+    assert await too_new.rest() == []
+    await two.reports("node 1 speaks protocol versions 8 to 9")
+
+
+@pytest.mark.parametrize("judge", [1, 2])
+async def test_either_end_refuses_a_non_member_and_judges_it_again(nodes: Nodes, judge: int) -> None:
+    both = {1: nodes.start(1), 2: nodes.start(2)}
+    cable = await nodes.cable_to(2)
+    await both[1].ask(2)
+    both[judge].refused[3 - judge] = "it was removed"
+    both[judge].links.recheck()
+    await until(lambda: cable.ended)
+    with pytest.raises(Unreachable, match="it was removed") as caught:
+        await both[1].ask(2)
+    assert not isinstance(caught.value, Incompatible)
+    assert len(both[2].callers) == 1
+    assert [event.principal for event in both[judge].events] == [f"node:{3 - judge}"]
+    both[judge].refused.clear()
+    assert await both[1].ask(2) == b"ping"
+
+
+@pytest.mark.parametrize("greeting", [False, True])
+async def test_a_non_member_that_calls_anyway_reaches_no_handler(nodes: Nodes, greeting: bool) -> None:
+    two = nodes.start(2)
+    two.refused[1] = "it is no member"
+    end = await logged_in(nodes, two, greeting=greeting)
+    end.send(b"", REQUEST, Call.SUBMIT)
+    assert await end.rest() == []
+    assert not two.callers
+    await two.reports("member")
+
+
+async def test_every_false_proof_gets_the_same_answer(nodes: Nodes) -> None:
+    two, own = nodes.start(2), credentials(1)
+    first = await dial(nodes, two, own.client_context)
+    first.send(recorded := await first.prove(two, own))
+    assert await first.body()
+    ends = [await dial(nodes, two, own.client_context) for _ in range(6)]
+    await ends[0].body()
+    proofs = {
+        "replayed": recorded,
+        "made as a server": await ends[1].prove(two, own, b"server"),
+        "another node's id": await ends[2].prove(two, own, node_id=3),
+        "another node's key": await ends[3].prove(two, own, public_key=credentials(1).public_key),
+        "a changed hello": (await ends[4].prove(two, own)).replace(b"hello", b"jello"),
+        "the challenge itself": await ends[5].body(),
+    }
+    for end, (name, proof) in zip(ends, proofs.items(), strict=True):
+        end.send(proof)
+        assert await end.rest() == REFUSED, name
+
+
+async def test_a_reflected_proof(nodes: Nodes) -> None:
+    one, accepted = nodes.start(1), await pose_as(nodes, credentials(1))
+    greeting = asyncio.create_task(one.links.greet(nodes.addresses[1], [b"private"], PATIENCE_S))
+    mirror = await accepted
+    mirror.send(bytes(32))
+    mirror.send(await mirror.body())
+    with pytest.raises(Incompatible):
+        await greeting
+    assert await mirror.rest() == []
+
+
+@pytest.mark.parametrize("stolen", [1, 2])
+async def test_a_relay_with_valid_certificates(nodes: Nodes, tmp_path: Path, stolen: int) -> None:
+    """The relay has one node's own certificate, and a second one for the other's name."""
+    authority = Authority()
+    tls = {n: authority.issue(tmp_path, node_name(n)) for n in (1, 2)}
+    one, two = nodes.start(1, A, tls[1]), nodes.start(2, A, tls[2])
+    tls[3 - stolen] = authority.issue(one.directory, node_name(3 - stolen))
+    accepted = await pose_as(nodes, credentials(2, B, tls[2]))
+    far = await dial(nodes, two, credentials(1, B, tls[1]).client_context)
+    call = asyncio.create_task(one.ask(2))
+    near = await accepted
+    near.send(await far.body())
+    far.send(await near.body())
+    assert await far.rest() == REFUSED
+    near.send(b"")
+    with pytest.raises(Incompatible):
+        await call
+
+
+async def test_certificates_that_get_no_challenge(nodes: Nodes, tmp_path: Path) -> None:
+    authority = Authority()
+    two = nodes.start(2, A, authority.issue(tmp_path, node_name(2)))
+    for context, reason in (
+        (credentials(1, A, authority.issue(tmp_path, "alice", "client")).client_context, "names no node"),
+        (
+            credentials(1, A, authority.issue(tmp_path, "*.peers.rivven.internal")).client_context,
+            "names no node",
+        ),
+        (credentials(1).client_context, "does not trust"),
+        (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), "did not return a certificate"),
+    ):
+        context.check_hostname = False
+        context.load_verify_locations(cadata=authority.pem.decode())
+        assert await (await dial(nodes, two, context)).rest() == []
+        await two.reports(reason)
+
+
+async def test_oversized_and_early_frames(nodes: Nodes) -> None:
+    two = nodes.start(2)
+    for end, limit in (
+        (await dial(nodes, two, credentials(1).client_context), LOGIN_FRAME_BYTES_MAX),
+        (await logged_in(nodes, two, greeting=True), GREET_FRAME_BYTES_MAX),
+        (await logged_in(nodes, two), FRAME_BYTES_MAX),
+    ):
+        end.writer.write(HEADER.pack(limit + 1, REQUEST, Call.GREET, 1))
+        await end.rest()
+        await two.reports(f"a frame of more than {limit} bytes")
+    (await dial(nodes, two, credentials(1).client_context)).send(b"", REQUEST, Call.GREET)
+    await two.reports("before its login")
+    assert not two.callers
+    with pytest.raises(Unreachable, match="too large"):
+        await nodes.start(1).links.greet(two.links.address, [bytes(GREET_FRAME_BYTES_MAX + 1)], PATIENCE_S)
+
+
+async def test_strangers_are_limited_in_number_and_time(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rivven.identity.admission.STRANGER_SECONDS", 1000)
+    monkeypatch.setattr("rivven.peers.wire.SILENT_TICKS", 1000)
+    monkeypatch.setattr("rivven.peers.listening.LOGIN_SECONDS_MAX", 1000)
+    one, two = nodes.start(1), nodes.start(2)
+    await one.ask(2)
+
+    async def stranger() -> asyncio.StreamReader:
+        reader, writer = await asyncio.open_connection(*parse_address(two.links.address))
+        nodes.callback(writer.close)
+        return reader
+
+    with monkeypatch.context() as hurry:
+        hurry.setattr("rivven.peers.listening.LOGIN_SECONDS_MAX", 0.01)
+        assert await (await stranger()).read() == b""
+    *held, last = [await stranger() for _ in range(STRANGERS_PER_ADDRESS_MAX + 1)]
+    assert await last.read() == b""
+    assert await one.ask(2) == b"ping"
+    assert not any(reader.at_eof() for reader in held)
+    monkeypatch.setattr("rivven.identity.admission.STRANGER_SECONDS", 0)
+    assert await one.ask(2, call=Call.FETCH) == b"ping"
+    assert await held[0].read() == b"", "the oldest stranger made room"
+
+
+async def test_reports_are_limited_and_strangers_hide_no_node(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    one, now = nodes.start(1), 0.0
+    await nodes.start(2).ask(1)
+    monkeypatch.setattr(one, "monotonic", lambda: now)
+    refusals = Refusals(one, one)  # type: ignore[arg-type]
+    for number in range(100):
+        refusals.incoming(f"host-{number // 2}", None, "no")
+    refusals.incoming("host", one.callers[0], "no")
+    assert len(one.events) == caplog.text.count("listener refused") == REPORTS_MAX + 1
+    now = PERIOD_S
+    refusals.incoming("host-0", None, "no")
+    assert sum(1 + int(str(event.details["left_out"])) for event in one.events) == 102
