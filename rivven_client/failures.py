@@ -102,7 +102,13 @@ _KINDS = {
     ),
     FailureKind.EXISTS: ("TOPIC_ALREADY_EXISTS", "DUPLICATE_RESOURCE"),
     FailureKind.DISK: ("KAFKA_STORAGE_ERROR",),
-    FailureKind.TIMEOUT: ("_TIMED_OUT", "REQUEST_TIMED_OUT", "_MSG_TIMED_OUT", "_TIMED_OUT_QUEUE"),
+    FailureKind.TIMEOUT: (
+        "_TIMED_OUT",
+        "REQUEST_TIMED_OUT",
+        "_MSG_TIMED_OUT",
+        "_TIMED_OUT_QUEUE",
+        "_DESTROY_BROKER",  # librdkafka gave a broker up while a request waited for its answer.
+    ),
 }
 
 _LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")

@@ -21,6 +21,7 @@ from rivven_client.failures import _KINDS, ClientFailed, FailureKind, from_kafka
         (KafkaError.UNKNOWN_TOPIC_OR_PART, FailureKind.NOT_FOUND),
         (KafkaError.TOPIC_ALREADY_EXISTS, FailureKind.EXISTS),
         (KafkaError._TIMED_OUT, FailureKind.TIMEOUT),
+        (KafkaError._DESTROY_BROKER, FailureKind.TIMEOUT),
         (KafkaError.INVALID_CONFIG, FailureKind.INVALID),
         (KafkaError._STATE, FailureKind.OTHER),
     ],
