@@ -19,7 +19,7 @@ from rivven_client.credentials import Login, check_options, profile_for
 from rivven_client.failures import ClientFailed, FailureKind, Refused, Unavailable, from_kafka_error
 from rivven_client.groups import target_offsets
 from rivven_client.payload_format import HEADER, PayloadError
-from rivven_client.records import Record
+from rivven_client.records import LoadedRecord, Record
 from rivven_client.watched import Watched
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 
@@ -103,6 +103,7 @@ class Reading:
         from confluent_kafka import Message
 
         self._value_of: Callable[[Message], Any] = Message.value  # With `map`, no Python runs for a record.
+        self._error_of = Message.error
         self._settings = _settings(group, options, self._by_itself)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
@@ -196,9 +197,10 @@ class Reading:
             found = self._called(partial(self._consumed, wait_s))
         finally:
             self._before_fetch = None
-        self._batch = [message for message in found if message.error() is None]
-        if len(self._batch) < len(found):
+        if any(map(self._error_of, found)):
             self._note_errors(found)
+            found = [message for message in found if message.error() is None]
+        self._batch = found
         if self._sought:
             for place in _first_of(self._batch):
                 self._sought.pop(place, None)
@@ -543,7 +545,7 @@ def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record
     if load is None or content is None:
         return Record(message, content)
     try:
-        return Record(message, load(content))
+        return LoadedRecord(message, load(content))
     except ValueError as error:
         raise _bad_value(message, error) from error
 

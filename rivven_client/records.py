@@ -51,7 +51,8 @@ class _Place(Struct, eq=False):
         return datetime.fromtimestamp(ms / 1000, UTC) if ms >= 0 else None
 
     def __repr__(self) -> str:  # without key and value, which may be secrets
-        return f"<{type(self).__name__} {self.topic}-{self.partition}@{self.offset}>"
+        name = "Record" if isinstance(self, Record) else "Sent"
+        return f"<{name} {self.topic}-{self.partition}@{self.offset}>"
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:  # A struct would show its value in rich's tracebacks.
         return [("topic", self.topic), ("partition", self.partition), ("offset", self.offset)]
@@ -61,8 +62,10 @@ class Sent(_Place, gc=False):
     """An acknowledged record: its topic, partition, offset and time."""
 
 
-class Record(_Place, Generic[Value]):
+class Record(_Place, Generic[Value], gc=False):
     """A record that was read."""
+
+    # Bytes cannot be part of a cycle, and the garbage collector's visits slow a consumer of batches down.
 
     value: Value | None
     """As the consumer's format has it; None for a record without a value."""
@@ -78,3 +81,7 @@ class Record(_Place, Generic[Value]):
         """Names and values, in order; a name may come several times."""
         headers: Any = self._message.headers() or ()
         return [(name, value.encode() if isinstance(value, str) else value) for name, value in headers]
+
+
+class LoadedRecord(Record[Value], gc=True):
+    """A record whose value was made by a format. A program may let such a value refer to its record."""

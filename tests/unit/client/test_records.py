@@ -1,0 +1,32 @@
+"""Records cost the garbage collector nothing, unless their values can be part of a cycle."""
+
+import gc
+import weakref
+
+from confluent_kafka import Message
+
+from rivven_client import Record
+from rivven_client.reading import record_of
+
+MESSAGE = Message(topic="orders", partition=1, offset=2, value=b"one")
+
+
+class Order:
+    def __init__(self, content: bytes) -> None:
+        self.source: object = content
+
+
+def test_the_collector_does_not_visit_records_of_bytes() -> None:
+    assert not gc.is_tracked(record_of(MESSAGE, None))
+
+
+def test_a_value_that_refers_to_its_record_is_freed() -> None:
+    record = record_of(MESSAGE, Order)
+    assert isinstance(record, Record)
+    assert repr(record) == "<Record orders-1@2>"
+    assert record.value is not None
+    record.value.source = record
+    value = weakref.ref(record.value)
+    del record
+    gc.collect()
+    assert value() is None
