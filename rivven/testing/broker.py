@@ -20,6 +20,7 @@ import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -115,6 +116,8 @@ class Broker(FaultsOnDemand):
         self._end.detach()
         self._end = weakref.finalize(self, _end, process, self._directory)
         config.write_text(json.dumps(self._configuration()))
+        if self.topics:  # They need the client. Its import takes no extra time while the launcher imports.
+            import_module("confluent_kafka.admin")
         process.start()
         deadline = time.monotonic() + START_SECONDS_MAX
         while not ready.exists():
