@@ -235,6 +235,10 @@ def run(report: Report) -> None:
         ):
             ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
             report.add("python clients", ours, f"{size} B, of confluent-kafka", 100 * ratio, "%", "60")
-        for peer, ours in (("aiokafka sends", "Producer.send"), ("aiokafka consumes", "Consumer")):
+        for peer, ours, target in (
+            ("aiokafka sends", "Producer.send", "3"),
+            ("aiokafka sends", "confluent-kafka produces", ""),  # `send` adds its work to this call.
+            ("aiokafka consumes", "Consumer", "3"),
+        ):
             ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
-            report.add("python clients", ours, f"{size} B, of aiokafka", ratio, "times", "3")
+            report.add("python clients", ours, f"{size} B, of aiokafka", ratio, "times", target)

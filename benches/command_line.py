@@ -22,15 +22,18 @@ LINE_BYTES = 100
 ROUNDS = 5
 TARGET = ">= 0.8"
 
-BARE_LOOP = """
+BARE_LOOP = f"""
 import collections, itertools, sys, confluent_kafka
-settings = {"delivery.report.only.error": True, "queue.buffering.max.messages": 0}
-producer = confluent_kafka.Producer({"bootstrap.servers": sys.argv[1], **settings})
-while lines := sys.stdin.buffer.readlines(1 << 18):
-    collections.deque(map(producer.produce, itertools.repeat(sys.argv[2]), lines), 0)
+producer = confluent_kafka.Producer({{"bootstrap.servers": sys.argv[1]}})
+calls = [(sys.argv[2], bytes({LINE_BYTES}))] * 1000
+for _ in range({LINES} // 1000):
+    collections.deque(itertools.starmap(producer.produce, calls), 0)
+    producer.poll(0)
+    while len(producer) > 99_000:
+        producer.poll(0.005)
 producer.flush()
 """
-"""A peer on the same library: no Python for a line, and no look at errors."""
+"""What the library alone takes with kcat's settings: it reads nothing and runs no Python for a record."""
 
 
 def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
@@ -44,7 +47,7 @@ def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
     rivven = Rivven(directory / "broker").start()
     try:
         servers = rivven.connection("plaintext").bootstrap
-        topics = iter(f"lines-{number}" for number in range(4 * rounds))
+        topics = iter(f"lines-{number}" for number in range(6 * rounds))
 
         def measured(*command: str) -> Callable[[], float]:
             return lambda: _lines_per_second(rivven, next(topics), lines, command)
@@ -52,6 +55,11 @@ def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
         pair = in_turns(
             rounds,
             measured(kcat, "-P", "-b", servers, "-t"),
+            measured(str(RIVVEN), "--bootstrap-server", servers, "produce"),
+        )
+        idempotent = in_turns(  # `rivven produce` is idempotent, and kcat by default is not.
+            rounds,
+            measured(kcat, "-P", "-X", "enable.idempotence=true", "-b", servers, "-t"),
             measured(str(RIVVEN), "--bootstrap-server", servers, "produce"),
         )
         bare = in_turns(
@@ -65,6 +73,7 @@ def command_line(report: Report, directory: Path, rounds: int = ROUNDS) -> None:
     report.add("command line", "Rivven", f"kcat -P, {case}", statistics.median(pair.first), "/s")
     report.add("command line", "Rivven", f"rivven produce, {case}", statistics.median(pair.second), "/s")
     report.add("command line", "Rivven", "the second to the first", pair.ratio(), "x", TARGET)
+    report.add("command line", "Rivven", "rivven produce to kcat with idempotence", idempotent.ratio(), "x")
     report.add("command line", "Rivven", "a bare loop over confluent-kafka to kcat", bare.ratio(), "x")
 
 

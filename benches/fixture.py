@@ -3,10 +3,13 @@ run."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from statistics import median
 
@@ -18,6 +21,12 @@ from tests.interop.programs import java_programs
 from tests.shipped.apache_kafka import ApacheKafka
 
 ROUNDS = 20
+
+IMPORTS = {
+    "the broker": "import rivven.app.serve",
+    "the broker's libraries": "import asyncio, click, cryptography.x509, msgspec, pydantic.main, yaml",
+}
+"""A first broker cannot start sooner than Python has imported these."""
 
 
 def milliseconds(step: Callable[[], object]) -> float:
@@ -62,6 +71,11 @@ def run(report: Report) -> None:
             "broker for tests", who, f"start to the first topic, {how}", median(measured), "ms", target
         )
     report.add("broker for tests", "rivven.testing", "reset for the next test", median(resets), "ms", "100")
+    for name, imports in IMPORTS.items():
+        program = f"import gc, os; gc.disable(); {imports}; os._exit(0)"
+        python = partial(subprocess.run, [sys.executable, "-c", program], check=True)
+        spent = median(milliseconds(python) for _ in range(ROUNDS))
+        report.add("broker for tests", "Python", f"start and only import {name}", spent, "ms")
 
 
 class _Stopped:
