@@ -8,7 +8,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 
 class Exit(IntEnum):
-    """Exit codes; 3 to 9 are also those of the server process (rivven.core.failures)."""
+    """Exit codes; 3 to 9 and 17 are also those of the server process (rivven.core.failures)."""
 
     OK = 0
     FAILED = 1
@@ -27,6 +27,7 @@ class Exit(IntEnum):
     EXISTS = 14
     TIMEOUT = 15
     REFUSED = 16
+    CLUSTER = 17
     INTERRUPTED = 130
 
 

@@ -23,7 +23,7 @@ class ExitCode(IntEnum):
     STORAGE = 7
     KEYS = 8
     UNFINISHED = 9
-    CLUSTER = 10
+    CLUSTER = 17
     FORCED = 130
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import os
+import sys
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -77,6 +78,14 @@ class ShippedCluster:
         """Replace keys of a node's section `cluster`."""
         self.sections[node_id] |= keys
         self[node_id].change(cluster=self.sections[node_id])
+
+    def patch(self, node_id, code):
+        """Run this Python code in the node's process before the command, to shorten a time of minutes."""
+        program = self[node_id].program = self[node_id].directory / "patched"
+        program.write_text(
+            f"#!{sys.executable}\n{code}\nfrom rivven_cli.entry import main\nraise SystemExit(main())"
+        )
+        program.chmod(0o700)
 
     @property
     def running(self):

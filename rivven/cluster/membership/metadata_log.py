@@ -121,6 +121,8 @@ class MetadataLog:
 
     def _restored(self, old: MetadataMachine) -> None:
         image = self.committed.image
+        if old.image.cluster_id:
+            _log.info("this node was far behind: a snapshot has replaced its metadata")
         gone = map(TopicDeleted, old.image.topics_by_id.keys() - image.topics_by_id.keys())
         events = (ImageReplaced(), *gone, *image.events())
         for listener in self.on_commit:

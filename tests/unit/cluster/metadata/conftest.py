@@ -1,8 +1,10 @@
-"""Every test of a family also checks that its changes leave an earlier snapshot as it was."""
+"""Every test of a family also checks that snapshots do not change, and that commands can be forwarded."""
 
 import pytest
 
 from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.forwarding import pack, unpack
+from rivven.cluster.metadata.image import FAMILIES
 
 
 @pytest.fixture(autouse=True)
@@ -18,3 +20,16 @@ def _snapshots_do_not_change(monkeypatch):
         assert repr(list(unread)) == expected
 
     monkeypatch.setattr(Image, "apply", checked)
+
+
+@pytest.fixture(autouse=True)
+def _commands_are_forwarded(monkeypatch):
+    for family in FAMILIES:
+
+        def forwarded(part, command, image, now_ms, decide=family.decide):
+            if part.version > 20 or type(command) not in part.commands:
+                return decide(part, command, image, now_ms)
+            events, reply = decide(part, unpack(pack(command)), image, now_ms)
+            return events, unpack(pack(reply))
+
+        monkeypatch.setattr(family, "decide", forwarded)

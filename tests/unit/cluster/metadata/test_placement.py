@@ -1,0 +1,214 @@
+"""The controller's decisions about nodes and partitions, one by one."""
+
+from collections import Counter
+
+import pytest
+
+from rivven.cluster.metadata.commands import (
+    AlterBrokerConfigs,
+    ConfigChange,
+    CreatePartitions,
+    DeleteTopic,
+    ReserveProducerIds,
+)
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, UpgradeCluster
+from rivven.cluster.metadata.placement import (
+    DrainNode,
+    ElectLeaders,
+    FailReplicas,
+    FenceNode,
+    Reassign,
+    RecoverCluster,
+    RemoveNode,
+    ReplaceNode,
+)
+from rivven.cluster.metadata.rows import Row, pack_rows, unpack_rows
+from rivven.cluster.metadata.topics import Topics
+from rivven.errors import ErrorCode, RivvenError
+from tests.unit.cluster.metadata.controller import Controller
+
+
+@pytest.mark.parametrize(("nodes", "copies"), [(1, 1), (2, 1), (3, 3), (5, 3)])
+def test_topics_get_three_copies_from_three_nodes_on(nodes, copies):
+    assert len(Controller(nodes).topic().rows[0].replicas) == copies
+
+
+@pytest.mark.parametrize(("topics", "partitions"), [(1, 600), (60, 1), (10, 6)])
+def test_copies_and_leaders_are_spread_over_nodes_and_racks(topics, partitions):
+    controller = Controller(6, racks="aabbcc")
+    rows = [row for _ in range(topics) for row in controller.topic(partitions).rows]
+    assert all({controller.node(node).rack for node in row.replicas} == set("abc") for row in rows)
+    assert set(Counter(row.leader for row in rows).values()) == {len(rows) // 6}
+    counts = controller.image.of(Topics).replica_counts
+    assert max(counts.values()) - min(counts.values()) <= 2
+    for topic_id in list(controller.image.topics_by_id):
+        controller.do(DeleteTopic(topic_id))
+    assert not +counts
+
+
+def test_a_topic_is_made_and_grown_while_a_node_is_down():
+    controller = Controller()
+    controller.fence(1)
+    grown = controller.do(CreatePartitions(controller.topic(2).name, 5))
+    assert controller.image.topics[grown.name].rows == grown.rows
+    assert [(sorted(row.replicas), sorted(row.synced)) for row in grown.rows] == [([1, 2, 3], [2, 3])] * 5
+
+
+@pytest.mark.parametrize("replicas", [(), (1, 1), (1, 9)])
+def test_impossible_replicas_are_refused(replicas):
+    with pytest.raises(RivvenError) as refused:
+        Controller().partition(*replicas)
+    assert refused.value.code is ErrorCode.INVALID_REPLICA_ASSIGNMENT
+
+
+def test_limits_of_nodes_copies_and_partitions():
+    with pytest.raises(RivvenError, match="number of brokers, 3"):
+        Controller().topic(factor=4)
+    small = Controller()
+    small.topic(10_000), small.topic(10_000)
+    with pytest.raises(RivvenError, match="holds at most 20000"):
+        small.topic()
+    large = Controller(NODES_MAX)
+    with pytest.raises(RivvenError, match="at most 100 nodes"):
+        large.enrol(NODES_MAX + 1)
+    for _ in range(10):
+        large.topic(10_000, 1)
+    with pytest.raises(RivvenError, match="cluster holds at most 100000"):
+        large.topic()
+
+
+def test_the_synced_set_keeps_its_minimum_and_only_a_member_leads():
+    controller = Controller()
+    partition = controller.partition(1, 2, 3)
+    controller.fence(1, 2)
+    assert controller.state(partition) == (3, (2, 3))
+    controller.fence(3)
+    controller.register(1)
+    assert controller.state(partition) == (-1, (2, 3))
+    controller.register(2)
+    controller.alter(partition, joining=(1,))
+    assert controller.state(partition) == (2, (1, 2))
+    controller.alter(partition, leaving=(1,))
+    assert controller.state(partition) == (2, (1, 2))
+
+
+def test_a_restart_begins_a_new_leader_epoch_and_an_old_fence_does_nothing():
+    controller = Controller()
+    partition, epoch = controller.partition(1), controller.node(1).epoch
+    controller.register(1)
+    controller.do(FenceNode(1, epoch))
+    assert controller.state(partition) == (1, (1,))
+    assert controller.row(partition).leader_epoch > 0
+
+
+def test_a_lost_last_copy_needs_force_and_then_an_unclean_election():
+    controller = Controller()
+    partition, member = controller.partition(1), controller.node(1).member
+    with pytest.raises(RivvenError, match="is running"):
+        controller.do(ReplaceNode(1))
+    controller.fence(1)
+    with pytest.raises(RivvenError, match="a member already"):
+        controller.enrol(1, "other")
+    with pytest.raises(RivvenError, match="only synced copy"):
+        controller.do(ReplaceNode(1))
+    controller.do(ReplaceNode(1, force=True))
+    assert controller.enrol(1, "other").member > member
+    controller.register(1)
+    assert controller.state(partition) == (-1, ())
+    assert controller.do(ElectLeaders((partition,), unclean=True)) == [None]
+    assert controller.row(partition).unclean_epoch == controller.row(partition).leader_epoch
+
+
+def test_the_last_damaged_copy_leads_again_after_its_restart():
+    controller = Controller()
+    partition = controller.partition(1, 2)
+    for node, state in [(1, (2, (2,))), (2, (-1, (2,)))]:
+        controller.do(FailReplicas(node, controller.node(node).epoch, (partition,)))
+        assert controller.state(partition) == state
+    controller.register(2)
+    assert controller.state(partition) == (2, (2,))
+
+
+def test_old_replicas_go_only_when_the_new_ones_are_synced():
+    controller = Controller(5)
+    partition = controller.partition(1, 2, 3)
+    controller.do(Reassign(((partition, (4, 5, 3)),)))
+    controller.alter(partition, joining=(4,))
+    assert controller.state(partition) == (1, (4, 3, 1, 2))
+    controller.alter(partition, joining=(5,))
+    assert (controller.row(partition).replicas, controller.row(partition).leader) == ((4, 5, 3), 4)
+    [refusal] = controller.do(Reassign(((partition, None),)))
+    assert refusal.code is ErrorCode.NO_REASSIGNMENT_IN_PROGRESS
+
+
+def test_a_drained_node_leads_only_where_no_other_can_and_is_removed_only_when_empty():
+    controller = Controller()
+    shared, alone = controller.partition(1, 2, 3), controller.partition(1)
+    controller.do(DrainNode(1))
+    assert (controller.row(shared).leader, controller.row(alone).leader) == (2, 1)
+    with pytest.raises(RivvenError, match="drain it first"):
+        controller.do(RemoveNode(1))
+    controller.do(RemoveNode(1, force=True))
+    assert (controller.row(shared).replicas, controller.state(alone)) == ((2, 3), (-1, ()))
+
+
+def test_approval_is_for_one_key():
+    controller = Controller(1)
+    assert not controller.enrol(2, approved=False).member
+    with pytest.raises(RivvenError, match="that key"):
+        controller.do(AdmitNode(2, "other2"))
+    assert controller.do(AdmitNode(2, "key2")).member == controller.enrol(2, approved=False).member > 0
+
+
+def test_the_level_rises_when_all_know_it_and_then_keeps_older_versions_out():
+    controller = Controller(2)
+    controller.register(1, levels=(1, 2))
+    assert controller.do(UpgradeCluster()) == 1
+    controller.register(2, levels=(1, 2))
+    assert controller.do(UpgradeCluster()) == 2
+    with pytest.raises(RivvenError, match="at level 2"):
+        controller.register(2, levels=(1, 1))
+
+
+def test_topic_defaults_must_agree_unless_a_dynamic_one_hides_them():
+    controller = Controller(2)
+    with pytest.raises(RivvenError, match=r"log\.retention\.ms is 5 on node 2"):
+        controller.register(2, defaults={"retention.ms": "5"})
+    change = (ConfigChange("log.retention.ms", 0, "5"),)
+    with pytest.raises(RivvenError, match="same for all copies"):
+        controller.do(AlterBrokerConfigs("2", change))
+    controller.do(AlterBrokerConfigs("", change))
+    assert controller.register(2, defaults={"retention.ms": "5"})
+
+
+def test_after_a_recovery_nothing_is_numbered_twice_and_only_the_old_key_keeps_its_copies():
+    controller = Controller()
+    partition = controller.partition(2)
+    controller.do(RecoverCluster(1))
+    assert controller.do(ReserveProducerIds(1)) >= 10**9
+    with pytest.raises(RivvenError, match="a member already"):
+        controller.enrol(2, "other")
+    controller.enrol(2)
+    assert controller.register(2) > 10**6
+    assert controller.state(partition) == (2, (2,))
+    assert controller.row(partition).leader_epoch > 10**6
+
+
+def test_a_snapshot_remembers_the_numbers_of_removed_nodes():
+    controller, image = Controller(4), MetadataImage()
+    partition = controller.partition(1, 2)
+    controller.do(RemoveNode(4))
+    for event in controller.image.events():
+        image.apply(event)
+    assert (image.nodes.by_id, image.nodes.counter) == (controller.image.nodes.by_id, 8)
+    assert image.topics_by_id[partition[0]].rows == (controller.row(partition),)
+
+
+def test_the_bytes_of_a_row():
+    rows = ((5, Row((1, 2), (1,), 1, 3, 4, -1, adding=(2,), removing=(1,), failed=(2,))),)
+    packed = bytes.fromhex("00000005 00000001 00000003 00000004 ffffffff 02 00000001 05 00000002 0a")
+    assert (pack_rows(rows), unpack_rows(packed)) == (packed, rows)
+    for size in range(1, len(packed)):
+        with pytest.raises(ValueError, match="cut"):
+            unpack_rows(packed[:size])
