@@ -16,12 +16,17 @@ Stray = tuple[int, Fault | None]
 """The unexpected epoch of the latest batch, and the fault that it is unless the next batch has it too."""
 
 
+def batch_end(durable_end: int | None, log_start: int) -> int:
+    """The durable end if a batch must end there, otherwise 0. It may be a log start, which lies anywhere."""
+    return durable_end if durable_end is not None and durable_end > log_start else 0
+
+
 def offset_fault(notes: PartitionNotes, base: int, expected: int, limit: int, header: BatchHeader) -> str:
-    """Why a batch cannot be next in the segment `base`; "" if it can. No batch may cross `limit`."""
+    """Why a batch cannot be next in the segment `base`; "" if it can. No gap moves it across `limit`."""
     found = header.base_offset
     if found != expected and (found < expected or not notes.may_skip(base, expected, found)):
         return f"offset {found} after {expected - 1}"
-    if header.last_offset >= limit > notes.past_given_up(expected):
+    if found > expected and header.last_offset >= limit > notes.past_given_up(expected):
         return f"reaches offset {header.last_offset}, beyond {limit - 1}"
     if header.last_offset - base > RELATIVE_OFFSET_MAX:
         return f"offset {found} is outside its segment"

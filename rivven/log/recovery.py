@@ -16,7 +16,7 @@ import logging
 from struct import Struct
 
 from rivven.log import partition_notes, plain_history
-from rivven.log.batch_order import offset_fault
+from rivven.log.batch_order import batch_end, offset_fault
 from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
@@ -281,7 +281,7 @@ class _Recovery:
         self, segment: Segment, file: File, size: int, expected: int, *, until: int | None
     ) -> tuple[int, BatchDamaged | None]:
         """Check batches from the segment's end in memory on, up to offset `until`: (next offset, damage)."""
-        limit = self._durable_end or 0
+        limit = batch_end(self._durable_end, self._start)
         try:
             start = max(segment.end_position, segment.start)
             sealed = segment.sealed is not None

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.log import framed_file, partition_notes
-from rivven.log.batch_order import EpochCheck, Fault, offset_fault
+from rivven.log.batch_order import EpochCheck, Fault, batch_end, offset_fault
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -91,7 +91,7 @@ def find_losses(files: Files, directory: str, notes: PartitionNotes, known: Know
     bases = sorted(base for name in files.list(directory) if (base := base_offset_of(name)) is not None)
     while len(bases) > 1 and bases[1] <= notes.log_start_offset:
         bases.pop(0)
-    search = _Search(files, directory, notes, known.durable_end)
+    search = _Search(files, directory, notes, known)
     for number, base in enumerate(bases):
         if not search.segment(base, bases[number + 1] if number + 1 < len(bases) else None):
             break
@@ -255,13 +255,14 @@ class Repair:
 
 
 class _Search:
-    """Goes through the segments in order; `durable_end` as in `Known`."""
+    """Goes through the segments in order."""
 
-    def __init__(self, files: Files, directory: str, notes: PartitionNotes, durable_end: int | None) -> None:
+    def __init__(self, files: Files, directory: str, notes: PartitionNotes, known: Known) -> None:
         self._files = files
         self._directory = directory
         self._notes = notes
-        self._durable_end = durable_end
+        self._durable_end = known.durable_end
+        self._batch_end = batch_end(known.durable_end, known.saved.log_start_offset)
         self.expected = notes.past_given_up(notes.log_start_offset)
         self._before = NO_SEGMENT
         self.losses: list[Loss] = []
@@ -292,6 +293,7 @@ class _Search:
             self.expected = end
             return True
         position = SEGMENT_HEADER_BYTES if sealed else 0
+        bound = following or self._batch_end
         while position < size:
             # After a permitted gap: the batch's position, the offset before the gap, the earliest next one.
             gap: tuple[int, int, int] | None = None
@@ -300,7 +302,7 @@ class _Search:
                 for at, header, stored in scan(file, position, size, sealed=sealed, holes=holes):
                     position = at + len(stored)
                     found, expected = header.base_offset, self.expected
-                    if reason := offset_fault(self._notes, base, expected, end, header):
+                    if reason := offset_fault(self._notes, base, expected, bound, header):
                         if gap is not None and gap[2] <= found < expected:
                             # Either of the two batches may have the wrong offset, so both go.
                             self.expected, resume = gap[1], position

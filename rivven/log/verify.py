@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
-from rivven.log.batch_order import offset_fault
+from rivven.log.batch_order import batch_end, offset_fault
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -193,7 +193,7 @@ class _Partition:
         last_offsets: list[int] = []
         timestamps: list[int] = []
         end = base
-        limit = following or self._known.durable_end or 0
+        limit = following or batch_end(self._known.durable_end, self._known.saved.log_start_offset)
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
             report.sealed_segments += sealed

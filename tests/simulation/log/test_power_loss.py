@@ -73,3 +73,7 @@ def test_nothing_acknowledged_is_lost(first: int) -> None:
     for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS)):
         crashes += simulate(seed).crashes
     assert crashes > 0
+
+
+def test_a_recovery_point_inside_a_batch() -> None:
+    assert simulate(4263).crashes > 0

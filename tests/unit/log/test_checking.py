@@ -21,7 +21,7 @@ from rivven.log.verify import verify
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
-from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker, checker_of
+from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker, checker_of, noted_up_to
 from tests.unit.log.test_repairing import offsets_in, repaired, segments
 
 PLAIN = TopicConfig(segment_bytes=600)
@@ -242,3 +242,14 @@ def test_a_damaged_header_of_a_sealed_segment_is_named() -> None:
     with broker(files=files, config=config, keys=keys) as b:
         check(b)
         assert f"{path}, position 0: " in str(b.log.offline_reason)
+
+
+@pytest.mark.parametrize("start", [1, 3], ids=["in a gap", "in a batch"])
+def test_a_log_start_is_not_taken_for_the_end_of_a_batch(start: int) -> None:
+    with broker(config=PLAIN) as b:
+        batch = batch_of(b"a", b"b", b"c")
+        patch_offset_and_epoch(batch, 2, 0)
+        b.run(b.log.writer.append_replica(batch, 0, NOW))
+        b.settle()
+        b.run(delete_records_before(b.log, start))
+    assert sound(noted_up_to(b.files, 0)) == [2]
