@@ -53,6 +53,12 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
         L("nodes of a cluster", "cluster.metadata.nodes:NODES_MAX", "a further node does not start"),
         L(
+            "one change of a cluster's metadata",
+            "machine.replicated:ENTRY_BYTES_MAX",
+            "`KAFKA_STORAGE_ERROR` (56)",
+            "bytes",
+        ),
+        L(
             "name of a topic",
             "cluster.metadata.topic_names:NAME_CHARACTERS_MAX",
             "`INVALID_TOPIC_EXCEPTION` (17)",

@@ -260,8 +260,8 @@ class Member:
     def _take(self, ready: Ready) -> None:
         write = self._next_write
         write.add(ready)
-        # A lone voter leads before its term is durable. After a crash it could use that term again for other
-        # entries, and a learner that had the first ones would not notice.
+        # A lone voter leads before its term is durable. After a crash it would lead that term again, and
+        # the others rely on hearing only one history for each term.
         if ready.term > self._durable_term:
             write.messages += ready.messages
         else:

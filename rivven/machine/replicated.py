@@ -13,15 +13,16 @@ import asyncio
 import logging
 import struct
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import JournalCorrupt, JournalFailed
 from rivven.machine.journal_frames import payload_of, records_of, slices
-from rivven.machine.runner import WAITING_MAX
+from rivven.machine.runner import LOAD_SLICE, WAITING_MAX
 from rivven.machine.state_machine import JournalRecord, MachineStopped, StateMachine
 
 _log = logging.getLogger("rivven.machine")
@@ -78,6 +79,7 @@ class ReplicatedRunner(Generic[M]):
         self.on_restore: list[Callable[[M], None]] = []
         """Called with the old machine after a snapshot has replaced it. No listener hears of the start."""
         self._speculative: M | None = None
+        self._copying: tuple[M, Iterator[Any]] | None = None
         self._applied_term = 0
         self._decided: list[_Proposal] = []
         self._proposed: deque[_Proposal] = deque()
@@ -147,14 +149,23 @@ class ReplicatedRunner(Generic[M]):
         self._wake_member = wake_member
 
     def lead(self, term: int | None) -> None:
-        """Note the term in which this node may decide, if there is one."""
-        if term != self._applied_term:
-            self._speculative = None
+        """Note the term in which this node may decide, if there is one, and prepare for it.
+
+        A large state is copied over many calls, or the new leader would be silent long enough to be deposed.
+        Nobody decides meanwhile, so the state does not change.
+        """
+        if term != self._applied_term or self._wake_member is None:
+            self._speculative = self._copying = None
         elif self._speculative is None and not self._decided and not self._proposed:
-            machine = self._factory()
-            for event in self.committed.snapshot():
+            machine, rest = self._copying or (self._factory(), iter(self.committed.snapshot()))
+            events = list(islice(rest, LOAD_SLICE))
+            for event in events:
                 machine.apply(event)
-            self._speculative = machine
+            if len(events) < LOAD_SLICE:
+                self._speculative, self._copying = machine, None
+            else:
+                self._copying = machine, rest
+                self._wake_member()
 
     def propose(self, append: Callable[[int, list[bytes]], int | None]) -> None:
         """Pass on all new decisions. `append(term, entries)` returns the first index, or None to refuse."""
@@ -218,7 +229,7 @@ class ReplicatedRunner(Generic[M]):
             event.set()
 
     def _drop_decided(self) -> None:
-        self._speculative = None
+        self._speculative = self._copying = None
         for proposal in self._decided:
             proposal.answer(NotLeading("this node does not lead the metadata"))
         self._decided = []

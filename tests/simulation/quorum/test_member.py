@@ -332,6 +332,16 @@ async def test_snapshots_are_encoded_and_decoded_in_slices(world: World) -> None
     assert max(map(steps.count, set(steps))) <= 3 * journal_frames.SNAPSHOT_SLICE  # A step has three turns.
 
 
+async def test_a_new_leader_copies_its_state_in_slices(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replicated, "LOAD_SLICE", 2)
+    world.machine = Blobs
+    host = await world.add(1, [JournalRecord(None, b"x")] * 50)
+    await world.until(lambda: host.runner.applied_index == 2)
+    assert not host.runner.leads
+    await world.until(lambda: host.runner.leads)
+    assert await answer(world, host.runner.submit(b"y")) == 50
+
+
 async def test_an_entry_that_is_too_large_is_refused_and_changes_nothing(world: World) -> None:
     world.machine = Blobs
     [host] = await grow(world, 1)

@@ -61,6 +61,7 @@ class Host:
         self.files.sync_directory("/")
         self.up = False
         self.life = 0
+        self.ticks = True
         self.speed = 1.0
         """The chance that the disk works in a step."""
 
@@ -128,6 +129,8 @@ class World:
         self.violations: list[str] = []
         self.log: dict[int, tuple[Any, ...]] = {}
         self.leaders: dict[int, int] = {}
+        self.lives: dict[int, int] = {}
+        """The life of each term's leader in which it sent messages."""
         self.acknowledged: set[str] = set()
         self.refused: set[str] = set()
         self.open: dict[asyncio.Future[Any], tuple[Host, int]] = {}
@@ -162,7 +165,8 @@ class World:
                 self.deliver(*parcel)
             running = self.running
             for host in running:
-                host.member.tick()
+                if host.ticks:
+                    host.member.tick()
             await asyncio.sleep(0)
             for host in running:
                 if host.member.leader == host.id:
@@ -189,6 +193,8 @@ class World:
         receiver = self.hosts.get(to)
         if sender.life != life or receiver is None or not receiver.up:
             return False
+        if sender.member.leader == sender.id and not sender.runner.leads:
+            self.require(self.lives.setdefault(sender.member.status().term, life) == life, "a term led twice")
         if self.refuses(to, message, is_snapshot) or self.random.random() < self.loss:
             return False
         self.under_way[self.now + self.random.choice(self.delays)].append(
