@@ -29,7 +29,7 @@ run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and cli
 	@exec $(BIN)/rivven server --dev $(ARGS)
 
 test:  ## the test suite without its slow and nightly parts; ends with the list of skips
-	@$(PYTHON) tools/environment.py dev $(VENV)
+	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
 		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
 	$(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
@@ -57,7 +57,7 @@ bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 	$(BIN)/python -m benches
 
 nightly: coverage  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
-	@$(PYTHON) tools/environment.py dev $(VENV)
+	@$(PYTHON) tools/environment.py test $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
 		RIVVEN_TLS_SWAPS=1000 RIVVEN_TEST_FORK=0 \
 		$(PYTEST) $(PARALLEL) --timeout 14400 $(TESTS)
@@ -80,6 +80,6 @@ format:  ## rewrite the sources as ruff formats them
 
 clean:  ## remove everything that was made, but not ./data and its keys
 	rm -rf .venv build dist .pytest_cache .mypy_cache .ruff_cache .coverage .hypothesis .benchmarks .import_linter_cache
-	rm -rf tests/interop/clients/node/node_modules tests/interop/clients/java/target reports
+	rm -rf tests/interop/clients/node/node_modules tests/interop/clients/java/target native/target reports
 	rm -f rivven/records/native.abi3.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

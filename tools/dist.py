@@ -3,6 +3,8 @@
 Every wheel and sdist is built twice, from the checkout and from the unpacked sdist, and both must be the same
 bytes. Each is then installed into an empty environment, with the locked dependencies as the only source of
 packages. What pip installed there is written down as a CycloneDX SBOM.
+
+The wheel of the Raft engine is added where there is cargo. It is built once, and its SBOM lists the crates.
 """
 
 from __future__ import annotations
@@ -15,9 +17,11 @@ import subprocess
 import sys
 import tempfile
 import venv
+import zipfile
 from pathlib import Path
 from typing import Any
 
+from environment import NO_CARGO, Environment
 from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -110,6 +114,20 @@ def sbom(packages: list[dict[str, Any]]) -> str:
     return json.dumps(document, indent=2) + "\n"
 
 
+def add_engine(wheels: Path, finished: Path) -> None:
+    """Add the engine's wheel with the SBOM that maturin has put into it."""
+    path = Environment(sys.prefix).engine_wheel()
+    if path is None:
+        print(f"rivven: {NO_CARGO}; its wheel is left out", flush=True)
+        return
+    file = Path(shutil.copy(path, finished))
+    install(file, wheels, "from rivven_raft import Node, founded; assert Node(1, founded(1, b''), 10).commit")
+    with zipfile.ZipFile(file) as wheel:
+        [name] = [name for name in wheel.namelist() if name.endswith(".cyclonedx.json")]
+        (finished / f"{file.name}.cdx.json").write_bytes(wheel.read(name))
+    print(f"rivven: {file.name} installs", flush=True)
+
+
 def main(target: Path, scratch: Path) -> None:
     """Nothing reaches `target` unless everything was built and installed."""
     wheels, finished = scratch / "wheels", scratch / "finished"
@@ -122,6 +140,7 @@ def main(target: Path, scratch: Path) -> None:
             shutil.copy(file, finished)
             (finished / f"{file.name}.cdx.json").write_text(sbom(packages), encoding="utf-8")
             print(f"rivven: {file.name} is reproducible and installs", flush=True)
+    add_engine(wheels, finished)
     (finished / "SHA256SUMS").write_text(checksums(finished), encoding="utf-8")
     shutil.copytree(finished, target, dirs_exist_ok=True)
 

@@ -4,7 +4,8 @@ Runs on the machine's own Python, before anything is installed, so it uses the s
 not import the project. It installs exactly what the locks name (`--require-hashes`) and does nothing when
 they have not changed since. An environment whose installation was interrupted, or that came along with a
 moved or copied folder, is made anew.
-Usage: `python3 tools/environment.py run|dev|bench [DIRECTORY]`, the directory being `.venv` in the project.
+Usage: `python3 tools/environment.py TARGET [DIRECTORY]`, the directory being `.venv` in the project. The
+targets are `run` and `dev`, the same with the Raft engine as `cluster` and `test`, and `bench`.
 """
 
 from __future__ import print_function
@@ -18,6 +19,7 @@ import contextlib
 import glob
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -48,6 +50,15 @@ INCLUDES = {
     "dev": ["run", "dev"],
     "bench": ["run", "dev", "bench"],
 }
+
+# The targets that also get the Raft engine, each with its set of packages. Only `cluster` fails without it.
+WITH_ENGINE = {"cluster": "run", "test": "dev", "bench": "bench"}
+ENGINE_LOCK = "requirements-engine.lock"
+ENGINE_SOURCES = ("native/*.toml", "native/Cargo.lock", "native/*.pyi", "native/src/*.rs")
+RUST_MIN = (1, 85)
+NO_CARGO = (
+    "the Raft engine needs cargo %d.%d or newer (rustup; on Debian 12 `apt-get install cargo-web`)" % RUST_MIN
+)
 
 # Compiled by the installation of the project where there is a compiler.
 NATIVE_SOURCE = "rivven/records/native.c"
@@ -91,6 +102,25 @@ def digest(names):
         with open(os.path.join(ROOT, name), "rb") as stream:
             hashed.update(stream.read())
     return hashed.hexdigest()
+
+
+def engine_digest():
+    """What the engine's wheel depends on. One wheel serves every Python."""
+    hashed = hashlib.sha256((sys.platform + os.uname().machine).encode())
+    for pattern in ENGINE_SOURCES:
+        for path in sorted(glob.glob(os.path.join(glob.escape(ROOT), pattern))):
+            with open(path, "rb") as stream:
+                hashed.update(stream.read())
+    return hashed.hexdigest()
+
+
+def has_cargo():
+    """Whether there is a cargo that is new enough."""
+    try:
+        said = subprocess.check_output(["cargo", "--version"], stderr=subprocess.DEVNULL)
+    except (OSError, subprocess.CalledProcessError):
+        return False
+    return tuple(map(int, re.findall(rb"\d+", said)[:2])) >= RUST_MIN
 
 
 class Progress(object):
@@ -187,6 +217,30 @@ class Environment(object):
         if self._pip("--quiet", "install", "--no-deps", "--no-build-isolation", "--editable", "."):
             fail("installing the project into %s failed; the lines above say why" % self.directory)
 
+    def engine_wheel(self):
+        """The path of the engine's wheel, or None without cargo. It is built once for all environments."""
+        kept = os.path.join(ROOT, "native", "target", "wheel-" + engine_digest()[:16])
+        if not os.path.isdir(kept):
+            if not has_cargo():
+                return None
+            print("rivven: building the Raft engine, a minute or two the first time", flush=True)
+            if self._install_lock(ENGINE_LOCK, "--only-binary=:all:"):
+                fail("installing %s failed; the lines above say why" % ENGINE_LOCK)
+            maturin = os.path.join(self.directory, "bin", "maturin")
+            options = ["--release", "--locked", "--quiet", "--manifest-path", "native/Cargo.toml"]
+            shutil.rmtree(kept + ".new", ignore_errors=True)
+            if run([maturin, "build", *options, "--interpreter", self.python, "--out", kept + ".new"]):
+                fail("building native/ failed; the lines above say why")
+            os.rename(kept + ".new", kept)
+        return os.path.join(kept, os.listdir(kept)[0])
+
+    def install_engine(self):
+        """Install it by path, since its name is not ours at the package index. False without cargo."""
+        wheel = self.engine_wheel()
+        if wheel and self._pip("--quiet", "install", "--no-index", "--no-deps", "--force-reinstall", wheel):
+            fail("installing the Raft engine failed; the lines above say why")
+        return wheel is not None
+
     def remove_former(self):
         """Before ours is installed: both bring the command `rivven`, and the one that goes takes it along."""
         if glob.glob(os.path.join(self.directory, "lib", "python*", "site-packages", FORMER_NAME)):
@@ -237,8 +291,9 @@ def run(command, heard=None, said=None):
     try:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
         if heard:
-            for line in process.stdout:
-                heard(line)
+            with process.stdout:
+                for line in process.stdout:
+                    heard(line)
         return process.wait()
     except BaseException:
         with contextlib.suppress(OSError):
@@ -283,19 +338,36 @@ def prepare(target, environment):
             environment.stamp(included, digest(REQUIRED[included] + OPTIONAL[included]))
 
 
+def prepare_engine(target, environment):
+    """Add the Raft engine as native/ has it now."""
+    wanted = engine_digest()
+    if environment.is_current("engine", wanted):
+        return
+    with alone():
+        if environment.install_engine():
+            environment.stamp("engine", wanted)
+        elif target == "cluster":
+            fail(NO_CARGO)
+        else:
+            print("rivven: %s; what needs a cluster is skipped" % NO_CARGO, flush=True)
+
+
 def interrupt(number, _frame):
     """What a signal does here."""
     raise KeyboardInterrupt(number)
 
 
 def main(arguments):
-    if len(arguments) not in (1, 2) or arguments[0] not in INCLUDES:
-        fail("usage: python3 tools/environment.py run|dev|bench [DIRECTORY]")
+    if len(arguments) not in (1, 2) or arguments[0] not in [*INCLUDES, *WITH_ENGINE]:
+        fail("usage: python3 tools/environment.py run|cluster|dev|test|bench [DIRECTORY]")
+    target = arguments[0]
     for number in SIGNALS:
         signal.signal(number, interrupt)
     environment = Environment(os.path.join(ROOT, *(arguments[1:] or [".venv"])))
     try:
-        prepare(arguments[0], environment)
+        prepare(WITH_ENGINE.get(target, target), environment)
+        if target in WITH_ENGINE:
+            prepare_engine(target, environment)
     except KeyboardInterrupt:
         sys.stderr.write("rivven: interrupted while installing; the same command takes it up again\n")
         sys.exit(130)

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from tests.architecture.source import ROOT
+from tools.environment import has_cargo
 
 
 @pytest.mark.nightly
@@ -15,6 +16,9 @@ from tests.architecture.source import ROOT
 def test_every_file_has_a_bill_of_materials_that_agrees_with_the_lock(tmp_path):
     subprocess.run([sys.executable, ROOT / "tools/dist.py", tmp_path], check=True)
     subprocess.run(["sha256sum", "--check", "--quiet", "SHA256SUMS"], cwd=tmp_path, check=True)
+    if has_cargo():
+        [engine] = tmp_path.glob("rivven_raft-*.whl.cdx.json")
+        assert "raft" in {crate["name"] for crate in json.loads(engine.read_text())["components"]}
     lock = (ROOT / "requirements.lock").read_text()
     for name in ("rivven_broker", "rivven_client"):
         for ending in ("-py3-none-any.whl", ".tar.gz"):

@@ -83,6 +83,73 @@ def test_every_dependency_has_its_reason() -> None:
     ] == []
 
 
+# -- the Raft engine -----------------------------------------------------------------------------------------
+
+
+class Workshop:
+    """A copy of native/, and programs that only write down how they were called."""
+
+    def __init__(self, environment: ModuleType, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.environment, self.root = environment, root
+        for name in ("native", "tools"):
+            shutil.copytree(ROOT / name, root / name, ignore=shutil.ignore_patterns("target"))
+        shutil.copy(ROOT / environment.ENGINE_LOCK, root)
+        monkeypatch.setattr(environment, "ROOT", str(root))
+        monkeypatch.setattr(environment, "SIGNALS", ())
+        monkeypatch.setattr(environment, "prepare", lambda target, made: None)
+        monkeypatch.setenv("PATH", f"{root}/bin", prepend=":")
+
+    def program(self, name: str, script: str) -> None:
+        path = self.root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f'#!/bin/sh\necho {path.name} "$@" >> {self.root}/calls\n{script}\n')
+        path.chmod(0o755)
+
+    def calls(self, target: str, directory: str = "one", cargo: str = "echo cargo 1.100.0") -> str:
+        self.program("bin/cargo", cargo)
+        self.program(f"{directory}/bin/python", "")
+        self.program(f"{directory}/bin/maturin", 'for out; do :; done; mkdir -p "$out"; touch "$out/e.whl"')
+        (self.root / "calls").write_text("")
+        self.environment.main([target, directory])
+        return (self.root / "calls").read_text()
+
+
+@pytest.fixture
+def workshop(environment: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Workshop:
+    return Workshop(environment, tmp_path, monkeypatch)
+
+
+def test_the_engine_is_built_once_for_each_state_of_its_sources(workshop: Workshop) -> None:
+    assert workshop.calls("run") == workshop.calls("dev") == ""
+    assert "maturin build --release --locked" in workshop.calls("test")
+    assert workshop.calls("test") == ""
+    [only] = workshop.calls("cluster", "another").splitlines()
+    assert "install --no-index" in only and only.endswith("/e.whl")
+    (workshop.root / "native/src/lib.rs").write_text("")
+    assert "maturin build" in workshop.calls("test")
+
+
+@pytest.mark.parametrize("cargo", ["exit 127", "echo cargo 1.65.0"])
+def test_without_a_new_cargo_tests_go_on_and_a_cluster_does_not(
+    workshop: Workshop, cargo: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert workshop.calls("test", cargo=cargo) == "cargo --version\n"
+    [line] = capsys.readouterr().out.splitlines()
+    needed = tomllib.loads((ROOT / "native/Cargo.toml").read_text())["package"]["rust-version"]
+    assert f"needs cargo {needed} or newer" in line
+    with pytest.raises(SystemExit):
+        workshop.calls("cluster", cargo=cargo)
+    assert "apt-get install cargo-web" in one_line(capsys)
+
+
+def test_the_crates_come_from_crates_io_and_nothing_asks_for_the_engine_by_name() -> None:
+    crates = tomllib.loads((ROOT / "native/Cargo.lock").read_text())["package"]
+    sources = {crate["source"] for crate in crates if crate["name"] != "rivven-raft" and crate["checksum"]}
+    assert sources == {"registry+https://github.com/rust-lang/crates.io-index"}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    assert not re.search("rivven.raft", str([project["project"], project["dependency-groups"]]))
+
+
 # -- a whole installation, of a small part of the project ----------------------------------------------------
 
 
