@@ -470,6 +470,9 @@ broker:
   # producer.id.expiration.check.interval.ms: 600000
   # How long the state of an idle idempotent producer is kept. Accepts: at least 1.
   # producer.id.expiration.ms: 86400000
+  # In a cluster, a follower that is behind for this long leaves the synced set, if enough others stay.
+  # Accepts: at least 1000.
+  # replica.lag.time.max.ms: 30000
   # The largest request accepted before authentication. Accepts: at least 1024.
   # sasl.server.max.receive.size: 524288
   # Default of the topic setting unclean.leader.election.enable. Accepts: one of false.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Protocol
 from uuid import UUID
 
@@ -17,7 +18,9 @@ from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.turns import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
+from rivven.log.checkpoint import PartitionKey
 from rivven.log.directory import LogDirectory
+from rivven.log.epochs import LeaderEpochs
 from rivven.log.sealing import SegmentKeys
 
 _log = logging.getLogger("rivven.replication")
@@ -62,12 +65,14 @@ class TopicKeys(SegmentKeys, Protocol):
 
 
 class _HostedTopic:
-    __slots__ = ("by_index", "internal", "partitions", "topic_id", "version")
+    __slots__ = ("by_index", "configs", "internal", "name", "partitions", "topic_id", "version")
 
     def __init__(self, topic: TopicView) -> None:
         self.topic_id = topic.topic_id
         self.internal = topic.internal
+        self.name = topic.name
         self.version = -1
+        self.configs = topic.configs
         self.partitions: list[Partition] = []
         self.by_index: dict[int, Partition] = {}
 
@@ -98,11 +103,20 @@ class Replicas:
         self._names: dict[UUID, str] = {}
         self._unchecked: set[UUID] = set()
         """Topics for the next `sync_with`: they could not be hosted, or may be deleted since they were."""
+        self.unhosted: set[UUID] = set()
+        """Topics of which the disk has refused a partition."""
         self._lock = asyncio.Lock()
         self.version = 0
         """Rises with every change of what `partition` finds or of a leader epoch: caches key on it."""
         self.on_role: list[Callable[[Partition], None]] = []
         """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
+        self.review: Callable[[Partition], None] | None = None
+        """Gives a copy the role that it has in the newest image, or takes a removed copy's role away."""
+        self._kind = Partition
+        if node_id is not None:
+            from rivven.cluster.replication.replica import Replica  # only a cluster needs it
+
+            self._kind = Replica
 
     # -- finding ---------------------------------------------------------------------------------------------
 
@@ -157,45 +171,94 @@ class Replicas:
 
     # -- following the metadata ------------------------------------------------------------------------------
 
+    def observe(self, image: ImageView) -> None:
+        """Learn of the committed image, which a snapshot may have replaced. Nothing older is hosted."""
+        if self._image is None or image.version >= self._image.version:
+            self._image = image
+
     async def ensure(self, topic: TopicView) -> None:
-        """Wait until every partition of this committed topic exists on disk and can be found.
+        """Wait until this node's partitions of a committed topic exist, can be found and have their roles.
 
         Raises RivvenError (KAFKA_STORAGE_ERROR) when the directory cannot hold it.
         """
-        await self._prepare((topic,))
-        async with self._lock:
-            self._unchecked.add(topic.topic_id)
-            await self._host(topic)
+        while (newest := self._newest(topic)) is not None:
+            if self._node_id is not None and self._hosts_as_it_is(newest):
+                await self._review_all(self._topics[topic.name])
+                return
+            await self._prepare((newest,))
+            async with self._lock:
+                self._unchecked.add(topic.topic_id)
+                if await self._host_newest(newest):
+                    return
 
     async def sync_with(self, image: ImageView, topic_ids: Iterable[UUID] | None = None) -> None:
-        """Create, grow, reconfigure and delete these topics, by default all, as the image has them."""
-        self._image = image
-        topics = image.topics_by_id
-        ids = list(self._unchecked.union(topic_ids) if topic_ids is not None else {**self._names, **topics})
-        await self._prepare(
-            [
-                topic
-                async for key in pausing(ids)
-                if (topic := topics.get(key)) and not self._up_to_date(topic)
-            ]
+        """Create, grow, reconfigure and delete these topics, by default all, as the newest image has them."""
+        self.observe(image)
+        ids = list(
+            {**self._names, **image.topics_by_id} if topic_ids is None else self._unchecked.union(topic_ids)
         )
+        while ids:
+            ids = await self._sync(ids)
+        if topic_ids is None and self._node_id is not None:
+            await self._remove_moved()
+
+    async def _sync(self, ids: list[UUID]) -> list[UUID]:
+        """Returns the topics that changed while their keys were loaded."""
+        due = {
+            key: topic
+            async for key in pausing(ids)
+            if (topic := self._committed(key)) and not self._up_to_date(topic)
+        }
+        await self._prepare(
+            topic for topic in due.values() if self._node_id is None or not self._hosts_as_it_is(topic)
+        )
+        again = []
         async with self._lock:
             async for topic_id in pausing(ids):
-                if topic_id in self._names and topic_id not in topics:
+                if topic_id in self._names and self._committed(topic_id) is None:
                     await self._remove(self._names[topic_id])
             async for topic_id in pausing(ids):
-                if (topic := topics.get(topic_id)) and not self._up_to_date(topic):
-                    try:
-                        await self._host(topic)
-                    except RivvenError as error:
-                        self._unchecked.add(topic_id)
-                        _log.error("cannot host topic %s: %s", topic.name, error)
-                        continue
                 self._unchecked.discard(topic_id)
+                try:
+                    if topic_id in due and not await self._host_newest(due[topic_id]):
+                        again.append(topic_id)
+                except RivvenError as error:
+                    self._unchecked.add(topic_id)
+                    _log.error("cannot host topic %s: %s", due[topic_id].name, error)
+                    self.unhosted.add(topic_id)
+                else:
+                    self.unhosted.discard(topic_id)
+        return again
+
+    def _committed(self, topic_id: UUID) -> TopicView | None:
+        return None if self._image is None else self._image.topics_by_id.get(topic_id)
+
+    def _newest(self, topic: TopicView) -> TopicView | None:
+        """The topic as it is now, None if it was deleted."""
+        if self._image is None or self._image.version < topic.version:
+            return topic
+        return self._committed(topic.topic_id)
 
     def _up_to_date(self, topic: TopicView) -> bool:
         known = self._topics.get(topic.name)
         return known is not None and (known.topic_id, known.version) == (topic.topic_id, topic.version)
+
+    def _hosts_as_it_is(self, topic: TopicView) -> bool:
+        """Whether at most roles have changed, which needs neither keys nor the disk."""
+        known = self._topics.get(topic.name)
+        if known is None or (known.topic_id, known.configs) != (topic.topic_id, topic.configs):
+            return False
+        return known.by_index.keys() == set(self._wanted(topic))
+
+    async def _host_newest(self, prepared: TopicView) -> bool:
+        """Returns False if the topic may need other keys by now than those that were loaded for it."""
+        topic = self._newest(prepared)
+        if topic is None:
+            return True
+        if topic.configs != prepared.configs or (self._wanted(topic) and not self._wanted(prepared)):
+            return False
+        await self._host(topic)
+        return True
 
     async def _prepare(self, topics: Iterable[TopicView]) -> None:
         """Load the keys of topics. This runs outside the lock, because a provider may be slow."""
@@ -204,7 +267,8 @@ class Replicas:
         wanted: dict[UUID, str | None] = {}
         async for topic in pausing(topics):
             config = running_config(topic.configs, self._defaults)
-            wanted[topic.topic_id] = config.encryption_key if config.encryption_enabled else None
+            if self._wanted(topic):
+                wanted[topic.topic_id] = config.encryption_key if config.encryption_enabled else None
         if wanted:
             await self._keys.prepare(wanted)
 
@@ -214,6 +278,7 @@ class Replicas:
         async for hosted in pausing(list(self._topics.values())):
             if topic := image.topics_by_id.get(hosted.topic_id):
                 self._configure(hosted, running_config(topic.configs, defaults))
+                await self._review_all(hosted)
 
     async def _host(self, topic: TopicView) -> None:
         hosted = self._topics.get(topic.name)
@@ -222,32 +287,47 @@ class Replicas:
         if hosted is not None and hosted.topic_id != topic.topic_id:
             await self._remove(topic.name)
             hosted = None
+            if self._newest(topic) is None:
+                return
         if hosted is None:
             hosted = _HostedTopic(topic)
+        if self._node_id is not None:  # so that a deletion finds what is made, even if the rest fails
+            self._topics[topic.name], self._names[topic.topic_id] = hosted, topic.name
         config = running_config(topic.configs, self._defaults)
-        if hosted.partitions and hosted.version != topic.version:
+        reconfigured = hosted.configs != topic.configs
+        if reconfigured:
+            hosted.configs = topic.configs
             self._configure(hosted, config)
-        missing = [index for index in self._wanted(topic) if index not in hosted.by_index]
-        for index, log in zip(
-            missing,
-            await self._directory.open_partitions(topic.topic_id, missing, config),
-            strict=True,
-        ):
-            partition = Partition(topic.name, topic.topic_id, index, log)
-            partition.offline_listener = self._changed
-            hosted.by_index[index] = partition
+        wanted = self._wanted(topic)
+        if self._node_id is not None and (moved := hosted.by_index.keys() - set(wanted)):
+            await self._drop(hosted, sorted(moved))
+        missing = [index for index in wanted if index not in hosted.by_index]
+        logs = await self._directory.open_partitions(topic.topic_id, missing, config)
+        config = running_config(topic.configs, self._defaults)  # the defaults may have changed meanwhile
+        for log in logs:
+            log.update_config(config)
+            partition = self._kind(topic.name, topic.topic_id, log.partition, log)
+            partition.offline_listener = self.changed
+            hosted.by_index[log.partition] = partition
         hosted.arrange()
         hosted.version = topic.version
-        self._topics[topic.name] = hosted
-        self._names[topic.topic_id] = topic.name
+        self._topics[topic.name], self._names[topic.topic_id] = hosted, topic.name
         self.version += 1
+        if missing or reconfigured:
+            await self._review_all(hosted)
+
+    async def _review_all(self, hosted: _HostedTopic) -> None:
+        if self.review is not None:
+            async for partition in pausing(hosted.partitions):
+                self.review(partition)
 
     def _wanted(self, topic: TopicView) -> Sequence[int]:
         if self._node_id is None:
             return range(topic.partitions)
         return [index for index, row in enumerate(topic.rows) if self._node_id in row.replicas]
 
-    def _changed(self) -> None:
+    def changed(self) -> None:
+        """Make cached answers about partitions stale."""
         self.version += 1
 
     @staticmethod
@@ -258,19 +338,75 @@ class Replicas:
     async def _remove(self, name: str) -> None:
         hosted = self._topics.pop(name)
         del self._names[hosted.topic_id]
-        self.version += 1
-        for partition in hosted.partitions:
-            partition.retire()
-        gone = True
-        for partition in hosted.partitions:
-            try:
-                await self._directory.delete_partition(hosted.topic_id, partition.index)
-            except (RivvenError, OSError) as error:
-                # The name is gone; `retain_only` removes what is left at the next start.
-                _log.error("cannot delete %s-%d: %s", name, partition.index, error)
-                gone = False
+        gone = await self._drop(hosted, list(hosted.by_index))
+        if hosted.topic_id in self.unhosted:
+            gone &= await self._delete(key for key in self._directory.stored() if key[0] == hosted.topic_id)
         if gone and self._keys is not None:
             try:
                 await self._keys.forget(hosted.topic_id)
             except (RivvenError, OSError) as error:
                 _log.error("cannot destroy the keys of the deleted topic %s: %s", name, error)
+
+    async def _drop(self, hosted: _HostedTopic, indexes: list[int]) -> bool:
+        """Delete partitions of a topic, and say whether all are gone."""
+        partitions = [hosted.by_index.pop(index) for index in indexes]
+        hosted.arrange()
+        self.version += 1
+        for partition in partitions:
+            partition.retire()
+        if self.review is not None:
+            async for partition in pausing(partitions):
+                self.review(partition)
+        return await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
+
+    async def _delete(self, keys: Iterable[PartitionKey], name: str = "") -> bool:
+        gone = True
+        for key in keys:
+            try:
+                await self._directory.delete_partition(*key)
+            except (RivvenError, OSError) as error:
+                # Nobody finds it any more, and the next start removes what is left.
+                _log.error("cannot delete %s-%d: %s", name or key[0], key[1], error)
+                gone = False
+        with suppress(RivvenError):  # it is tried again before such a partition is created
+            await self._directory.forget_deleted()
+        return gone
+
+    # -- copies in a cluster ---------------------------------------------------------------------------------
+
+    async def _remove_moved(self) -> None:
+        """Delete the copies that were moved to other nodes while this one was down."""
+        async with self._lock:
+            await self._delete(
+                (topic_id, index)
+                for topic_id, index in sorted(self._directory.stored())
+                if (topic := self._committed(topic_id))
+                and index < len(topic.rows)
+                and self._node_id not in topic.rows[index].replicas
+                and self.partition(topic.name, index) is None
+            )
+
+    @property
+    def directory(self) -> LogDirectory:
+        return self._directory
+
+    async def renew(self, partition: Partition, start: int, epochs: LeaderEpochs) -> None:
+        """Give a copy an empty log that begins at `start`. Raises KAFKA_STORAGE_ERROR."""
+        async with self._lock:
+            if partition.deleted:
+                return
+            old = partition.log
+            try:
+                log = await self._directory.renew(old, start, epochs)
+            except RivvenError as error:
+                old.take_offline(f"it cannot be made anew: {error}")
+                raise
+            old.progress_listener = old.failure_listener = old.written_listener = None
+            log.update_config(old.config)
+            partition.attach(log)
+            self.version += 1
+
+    async def delete_damaged(self, partition: Partition) -> None:
+        """Remove the damaged copy that a partition had before. Raises KAFKA_STORAGE_ERROR."""
+        async with self._lock:
+            await self._directory.delete_damaged(partition.log.key)

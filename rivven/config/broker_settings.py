@@ -104,6 +104,13 @@ _GROUPS = (
 
 _LOG = (
     _fixed(
+        "replica.lag.time.max.ms",
+        Kind.LONG,
+        30_000,
+        "In a cluster, a follower that is behind for this long leaves the synced set, if enough others stay.",
+        minimum=1000,
+    ),
+    _fixed(
         "producer.id.expiration.ms",
         Kind.INT,
         86_400_000,

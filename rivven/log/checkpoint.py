@@ -7,6 +7,10 @@ size and timestamp are trusted only after a clean shutdown. Each partition has 6
     topic id 16 | partition i32 | leader epoch i32 | log start i64 | recovery point i64 | log end i64 |
     size in bytes i64 | oldest segment's largest timestamp i64
 
+A member of a cluster writes version 2 with REPLICATED_FLAG, and 16 bytes more::
+
+    high watermark i64 | end of the dropped tombstones i64
+
 `durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
 acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
 truncation syncs the lower end before it cuts::
@@ -37,12 +41,13 @@ _log = logging.getLogger("rivven.log")
 
 CHECKPOINT_NAME = "log-checkpoint"
 CHECKPOINT_MAGIC = b"RVCP"
-CHECKPOINT_VERSION = 1
+CHECKPOINT_VERSION = 2
 CLEAN_FLAG = 1
+REPLICATED_FLAG = 2
 
 _entry = Struct(">16siiqqqqq")
 ENTRY_BYTES = _entry.size
-_FREE = bytes(ENTRY_BYTES)
+_replicated_entry = Struct(_entry.format + "qq")
 
 PartitionKey = tuple[UUID, int]
 
@@ -56,12 +61,17 @@ class CheckpointEntry(NamedTuple):
     log_end_offset: int
     size_bytes: int
     oldest_timestamp: int
+    high_watermark: int = -1
+    """A lower bound. It is -1 on a single node."""
+    tombstones_end: int = 0
 
 
 class CheckpointTable:
     """Slots by partition. Loop-owned; `image()` is what a thread may write to disk."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, replicated: bool = False) -> None:
+        self.replicated = replicated
+        self.layout = _replicated_entry if replicated else _entry
         self._image = bytearray()
         self._slots: dict[PartitionKey, int] = {}
         self._free: list[int] = []
@@ -79,38 +89,48 @@ class CheckpointTable:
         slot = self._slots.get(key)
         if slot is None:
             return None
-        return CheckpointEntry(*_entry.unpack_from(self._image, slot)[2:])
+        return CheckpointEntry(*self.layout.unpack_from(self._image, slot)[2:])
 
     def put(self, key: PartitionKey, entry: CheckpointEntry) -> None:
         slot = self._slots.get(key)
         if slot is None:
             slot = self._free.pop() if self._free else self._grow()
             self._slots[key] = slot
-        _entry.pack_into(self._image, slot, key[0].bytes, key[1], *entry)
+        fields = entry if self.replicated else entry[:-2]
+        self.layout.pack_into(self._image, slot, key[0].bytes, key[1], *fields)
 
     def remove(self, key: PartitionKey) -> None:
         slot = self._slots.pop(key, None)
         if slot is not None:
-            self._image[slot : slot + ENTRY_BYTES] = _FREE
+            self._image[slot : slot + self.layout.size] = bytes(self.layout.size)
             self._free.append(slot)
 
     def image(self, clean: bool) -> bytes:
         """The whole file. A free slot is an entry of zeros."""
-        return encode(CHECKPOINT_MAGIC, CHECKPOINT_VERSION, self._image, flags=CLEAN_FLAG if clean else 0)
+        version, flags = (CHECKPOINT_VERSION, REPLICATED_FLAG) if self.replicated else (1, 0)
+        return encode(CHECKPOINT_MAGIC, version, self._image, flags=flags | (CLEAN_FLAG if clean else 0))
+
+    def for_member(self) -> CheckpointTable:
+        """The table of a single node in version 2. All that such a node has synced is committed."""
+        table = CheckpointTable(replicated=True)
+        for key in self._slots:
+            if (entry := self.get(key)) is not None:
+                table.put(key, entry._replace(high_watermark=entry.recovery_point))
+        return table
 
     def _grow(self) -> int:
         slot = len(self._image)
-        self._image += _FREE
+        self._image += bytes(self.layout.size)
         return slot
 
 
-def load_table(path: str, payload: bytes) -> CheckpointTable:
+def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
     """The table of a checkpoint's payload. Raises FramedFileDamaged when entries contradict each other."""
-    if len(payload) % ENTRY_BYTES:
+    table = CheckpointTable(replicated=bool(flags & REPLICATED_FLAG))
+    if len(payload) % table.layout.size:
         raise FramedFileDamaged(path, "an entry is cut")
-    table = CheckpointTable()
-    for fields in _entry.iter_unpack(payload):
-        if fields[0] == _FREE[:16]:
+    for fields in table.layout.iter_unpack(payload):
+        if fields[0] == bytes(16):
             continue
         key = (UUID(bytes=fields[0]), fields[1])
         if key in table:
@@ -179,10 +199,10 @@ class CheckpointKeeper:
         self.table.remove(key)
         self._changed = True
 
-    async def save(self, log: CheckpointedLog) -> None:
+    async def save(self, log: CheckpointedLog | None = None) -> None:
         """Wait until the entry is durable or the directory has failed. A full disk raises StorageFailed."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if not log.deleted:
+        if log is not None and not log.deleted:
             self._moved[log] = None
         self._waiting.append(partial(_wake, future))
         self._mark()
@@ -359,11 +379,18 @@ class DurableEnds:
     def lower(self, key: PartitionKey, durable_end: int) -> Job:
         """Lower an end. The job, for the commit thread, makes that durable or raises OSError."""
         self.rise(key, durable_end)
-        slot = self._slots[_name_of(key)]
-        entry = bytes(self._image[slot : slot + END_ENTRY_BYTES])
+        return self._saving([self._slots[_name_of(key)]])
+
+    def removals(self) -> Job:
+        """A job for the commit thread that makes all removals durable, or raises OSError."""
+        return self._saving(self._free)
+
+    def _saving(self, slots: Iterable[int]) -> Job:
+        entries = {slot: bytes(self._image[slot : slot + END_ENTRY_BYTES]) for slot in slots}
 
         def job() -> None:
-            self._write_whole(entry, slot)
+            for slot, entry in entries.items():
+                self._write_whole(entry, slot)
             self._file.sync()
 
         return job

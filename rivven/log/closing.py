@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
 
-from rivven.errors import RivvenError
+from rivven.errors import DiskFull, RivvenError
 from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointKeeper
 from rivven.log.committer import SYNCFS_FROM
 from rivven.log.context import LogContext
@@ -36,7 +37,11 @@ async def close_cleanly(
                 await log.writer.flush()
         except RivvenError as error:
             _log.error("%r could not be flushed: %s", log, error)
-    clean = all(log.online for log in logs) and context.committer.failure is None
+    with suppress(DiskFull):
+        await context.epoch_saver.flush()
+    clean = (
+        all(log.online and log.epochs_to_save() is None for log in logs) and context.committer.failure is None
+    )
     contents: Saved = []
     for log in logs:
         if log.online and log.loaded is not None:

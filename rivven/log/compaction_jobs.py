@@ -35,7 +35,7 @@ def compaction_begin(
 
 def compaction_clean(
     tag: str, group: tuple[SourceFields, ...], target: TargetFields
-) -> tuple[bool, int, int, int, int]:
+) -> tuple[bool, int, int, int, int, int]:
     """Rewrite one group into `target`; returns the fields of `Rewritten`."""
     compaction = _passes.get(tag)
     if compaction is None:

@@ -46,6 +46,7 @@ class Rewritten(NamedTuple):
     max_timestamp: int
     records_removed: int
     tombstones_removed: int
+    tombstones_end: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,14 +154,16 @@ class CompactionPass:
     def _rewrite(self, group: Sequence[Source], writer: SegmentWriter) -> Rewritten:
         producers = self._settings.producers
         changed = len(group) > 1
-        removed = tombstones_removed = 0
+        removed = tombstones_removed = tombstones_end = 0
         max_timestamp = -1
         for segment in group:
             for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
                 last_of_producer = producers.get(header.producer_id) == header.last_offset
                 cleaned = clean_batch(batch, header, self._rules, last_of_producer)
                 removed += cleaned.removed
-                tombstones_removed += cleaned.tombstones_removed
+                if cleaned.tombstones_removed:
+                    tombstones_removed += cleaned.tombstones_removed
+                    tombstones_end = header.last_offset + 1
                 changed = changed or cleaned.kept not in (Kept.UNCHANGED, Kept.UNREADABLE)
                 if cleaned.kept is Kept.DROPPED:
                     continue
@@ -171,4 +174,4 @@ class CompactionPass:
                     header = parse_header(cleaned.batch)
                 max_timestamp = max(max_timestamp, header.max_timestamp)
         size = writer.finish() if changed else 0
-        return Rewritten(changed, size, max_timestamp, removed, tombstones_removed)
+        return Rewritten(changed, size, max_timestamp, removed, tombstones_removed, tombstones_end)

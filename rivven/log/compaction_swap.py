@@ -47,6 +47,8 @@ class PreparedSegment:
     max_timestamp: int
     path: str
     sealed: bool = False
+    tombstones_end: int = 0
+    """The offset after the last batch from which a tombstone was dropped."""
 
 
 def cleaned_path(directory: str, base_offset: int, tag: str) -> str:

@@ -63,6 +63,9 @@ class CleanableLog(Protocol):
     @property
     def partition(self) -> int: ...
 
+    @property
+    def deleted(self) -> bool: ...
+
     def cleanable(self, now_ms: int) -> CleanableView | None:
         """The closed part of a compacted, online log; None when there is nothing to look at."""
         ...
@@ -120,9 +123,10 @@ class Compactor:
         self._clock = clock
         self._dedupe_buffer_bytes = dedupe_buffer_bytes
         self._backoff_seconds = backoff_ms / 1000
-        self._first_dirty: dict[PartitionKey, int] = {}
-        self._uncleanable: set[PartitionKey] = set()
-        self._paused_until_ms: dict[PartitionKey, int] = {}
+        # These are kept by log, because a copy that is made anew starts afresh.
+        self._first_dirty: dict[CleanableLog, int] = {}
+        self._uncleanable: set[CleanableLog] = set()
+        self._paused_until_ms: dict[CleanableLog, int] = {}
         self.totals = CompactionTotals()
 
     async def run(self) -> None:
@@ -141,13 +145,13 @@ class Compactor:
         try:
             finished = await self._clean(log, view, plan)
         except CorruptMessage as error:
-            self._uncleanable.add(key)
+            self._uncleanable.add(log)
             self.totals.uncleanable_partitions = len(self._uncleanable)
             self.totals.failures += 1
             _log.error("partition %s will not be compacted until restart: %s", view.directory, error)
             return False
         except (OSError, RivvenError) as error:
-            self._paused_until_ms[key] = self._clock.now_ms() + FAILURE_PAUSE_MS
+            self._paused_until_ms[log] = self._clock.now_ms() + FAILURE_PAUSE_MS
             self.totals.failures += 1
             _log.error("compaction of %s failed and will be tried again: %s", view.directory, error)
             return False
@@ -159,16 +163,16 @@ class Compactor:
     async def _choose(self) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
         now_ms = self._clock.now_ms()
         best: tuple[CleanableLog, CleanableView, CleaningPlan] | None = None
-        present: set[PartitionKey] = set()
+        present: set[CleanableLog] = set()
         async for log in pausing(self._logs()):
             key = (log.topic_id, log.partition)
-            present.add(key)
-            if key in self._uncleanable or key in self._claims or self._paused_until_ms.get(key, 0) > now_ms:
+            present.add(log)
+            if log in self._uncleanable or key in self._claims or self._paused_until_ms.get(log, 0) > now_ms:
                 continue
             view = self._view(log, now_ms)
             if view is None or not view.segments:
                 continue
-            plan = plan_cleaning(view, await self._first_dirty_offset(key, view.directory), now_ms)
+            plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), now_ms)
             if plan is not None and (best is None or _rank(plan) > _rank(best[2])):
                 best = log, view, plan
         self._forget_all_but(present)
@@ -180,7 +184,7 @@ class Compactor:
         """Claim the partition and plan again, because its segments may have been replaced meanwhile."""
         key = (log.topic_id, log.partition)
         view = None if key in self._claims else self._view(log, now_ms)
-        plan = None if view is None else plan_cleaning(view, self._first_dirty[key], now_ms)
+        plan = None if view is None else plan_cleaning(view, self._first_dirty[log], now_ms)
         if view is None or plan is None:
             return None
         self._claims.add(key)
@@ -191,18 +195,18 @@ class Compactor:
             return log.cleanable(now_ms)
         except (OSError, RivvenError) as error:  # it could not be opened or rolled, and has said so itself
             _log.debug("%s-%d cannot be compacted now: %s", log.topic_id, log.partition, error)
-            self._paused_until_ms[log.topic_id, log.partition] = now_ms + FAILURE_PAUSE_MS
+            self._paused_until_ms[log] = now_ms + FAILURE_PAUSE_MS
             return None
 
-    def _forget_all_but(self, present: set[PartitionKey]) -> None:
+    def _forget_all_but(self, present: set[CleanableLog]) -> None:
         for state in (self._first_dirty, self._paused_until_ms):
-            for key in state.keys() - present:
-                del state[key]
+            for log in state.keys() - present:
+                del state[log]
         self._uncleanable &= present
         self.totals.uncleanable_partitions = len(self._uncleanable)
 
-    async def _first_dirty_offset(self, key: PartitionKey, directory: str) -> int:
-        offset = self._first_dirty.get(key)
+    async def _first_dirty_offset(self, log: CleanableLog, directory: str) -> int:
+        offset = self._first_dirty.get(log)
         if offset is None:
             try:
                 offset = await asyncio.to_thread(
@@ -211,7 +215,7 @@ class Compactor:
             except (OSError, RivvenError) as error:
                 _log.error("cannot read the cleaner's checkpoint of %s: %s", directory, error)
                 offset = 0
-            self._first_dirty[key] = offset
+            self._first_dirty[log] = offset
         return offset
 
     async def _clean(self, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
@@ -223,12 +227,12 @@ class Compactor:
             await self._end(tag)
             raise
         await self._end(tag)
-        if end_offset is None:
+        if end_offset is None or log.deleted:
             return False
         await asyncio.to_thread(
             compaction_swap.store_first_dirty_offset, self._files, view.directory, end_offset
         )
-        self._first_dirty[log.topic_id, log.partition] = end_offset
+        self._first_dirty[log] = end_offset
         return True
 
     async def _sweep(
@@ -289,13 +293,15 @@ class Compactor:
             target = sealed_target(self._keys, log.topic_id, log.partition, path)
         else:
             target = plain_target(path)
-        changed, size, max_timestamp, removed, tombstones = await self._workers.run(
+        changed, size, max_timestamp, removed, tombstones, dropped_end = await self._workers.run(
             "compaction_clean", tag, sources, target
         )
         self.totals.bytes_read += sum(segment.size_bytes for segment in group)
         if not changed:
             return True
-        prepared = PreparedSegment(first.base_offset, last.end_offset, size, max_timestamp, path, sealed)
+        prepared = PreparedSegment(
+            first.base_offset, last.end_offset, size, max_timestamp, path, sealed, dropped_end
+        )
         if not await log.replace_segments([segment.base_offset for segment in group], prepared):
             await asyncio.to_thread(self._remove, path)
             return False

@@ -17,7 +17,8 @@ from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, StorageFailed
 from rivven.log.checkpoint import CheckpointKeeper, DurableEnds
 from rivven.log.committer import Committer
-from rivven.log.files import NO_SPACE, FileCache, Files
+from rivven.log.epoch_saver import EpochSaver
+from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
 from rivven.log.frame_buffers import FrameBuffers
 from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
@@ -112,6 +113,7 @@ class LogContext:
         "clock",
         "committer",
         "durable_ends",
+        "epoch_saver",
         "events",
         "files",
         "frames",
@@ -179,11 +181,18 @@ class LogContext:
         self.checkpoints = checkpoints
         self.durable_ends = durable_ends
         durable_ends.attach(threads, self.janitor)
+        root = partitions_path.rpartition("/")[0]
+        self.epoch_saver = EpochSaver(PatientFiles(files, cache), root, threads, committer)
         self._closed = False
         self._unstoppable = Tasks()
         self.slow = False
         """The last write on the loop took too long: none is made there for a while."""
         self._error_logged_at = -ERROR_LOG_SECONDS
+
+    @property
+    def replicated(self) -> bool:
+        """Whether the directory belongs to a member of a cluster."""
+        return self.checkpoints.table.replicated
 
     def note_slow_write(self) -> None:
         """Leave all writing to the writer thread for a while."""
@@ -248,6 +257,7 @@ class LogContext:
         """End the threads after what was submitted; close the files."""
         self._closed = True
         self.durable_ends.close()
+        self.epoch_saver.close()
         for worker in (self.writer, self.readers, self.janitor):
             worker.close()
         self.cache.clear()

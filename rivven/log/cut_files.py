@@ -1,7 +1,8 @@
 """Bytes that recovery or truncation cuts off a log are kept in `cut-<number>-<offset>-<position>.bin`.
 
 The file holds the tail of a segment, after the header that a sealed segment needs for decryption. It is
-deleted with the topic or by an operator. The broker never reads it. All functions block.
+deleted with the topic or by an operator. The broker never reads it. In a cluster, where cuts are routine, it
+also goes with its segment, or when there are too many. All functions block.
 """
 
 from __future__ import annotations
@@ -10,6 +11,9 @@ import re
 
 from rivven.log.files import File, Files
 from rivven.log.scanning import CHUNK_BYTES
+
+EARLIER_FILES_MAX = 4
+"""The files of earlier cuts that a replicated log keeps when it is cut again."""
 
 _NAME = re.compile(r"cut-(\d{6,})-(\d{20})-(\d+)\.bin", re.ASCII)
 
@@ -22,6 +26,21 @@ def cut_names(names: list[str]) -> list[str]:
 def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
     """The size of these files. Raises OSError."""
     return sum(files.size(f"{directory}/{name}") for name in cut_names(names))
+
+
+def remove_oldest(files: Files, directory: str, names: list[str]) -> None:
+    """Make room for the files of another cut. Raises OSError."""
+    for name in cut_names(names)[:-EARLIER_FILES_MAX]:
+        files.remove(f"{directory}/{name}")
+        names.remove(name)
+
+
+def remove_below(files: Files, directory: str, first_segment: int) -> int:
+    """Remove what was cut off segments that are gone, and return the size of the rest. Raises OSError."""
+    for name in cut_names(files.list(directory)):
+        if int(name.split("-")[2]) < first_segment:
+            files.remove(f"{directory}/{name}")
+    return kept_bytes(files, directory, files.list(directory))
 
 
 def keep_segment(files: Files, directory: str, names: list[str], path: str, base: int) -> int:

@@ -16,6 +16,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.turns import pausing
 from rivven.errors import StorageFailed
 from rivven.log import closing, framed_file, partition_notes, plain_history, removal
 from rivven.log.batch_opener import ThreadBatchOpener
@@ -34,6 +35,8 @@ from rivven.log.checkpoint import (
 )
 from rivven.log.committer import Committer
 from rivven.log.context import BatchOpener, LogContext, LogEvents, LogLimits, NoEvents
+from rivven.log.epoch_file import save_epochs
+from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.free_space import FreeSpaceWatch
@@ -47,6 +50,7 @@ from rivven.log.identity import (
 )
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, Opened, OpenPlan
 from rivven.log.partition_log import PartitionLog
+from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
 from rivven.log.reserve import DiskReserve, ReservedFiles
 from rivven.log.sealing import SegmentKeys
@@ -94,6 +98,12 @@ class LogDirectory:
         self._names = removal.Names(context.partitions_path)
         self._half_removed: list[str] = []
         """Partitions whose deletion an earlier process began."""
+        aside = {name for name in self._present if name.endswith(removal.DAMAGED_SUFFIX)}
+        self._present -= aside
+        self.damaged = set(_keys_of(name.removesuffix(removal.DAMAGED_SUFFIX) for name in aside))
+        """The partitions of which a damaged copy is kept aside."""
+        self._deleted: dict[PartitionKey, PartitionLog | None] = {}
+        """Deleted copies of which the disk or a thread may still know something."""
         self._space = FreeSpaceWatch(context, path)
 
     @classmethod
@@ -168,6 +178,13 @@ class LogDirectory:
         """Where sealed segments get their keys from; called before the first partition is opened."""
         self._context.keys = keys
 
+    def become_replicated(self) -> None:
+        """From now on epochs are the controller's, and the checkpoint keeps high watermarks."""
+        if not self._context.replicated:
+            self._keeper.table = self._keeper.table.for_member()
+            for log in self:
+                log.saved_high_watermark = log.durable_end
+
     # -- partitions ------------------------------------------------------------------------------------------
 
     def __iter__(self) -> Iterator[PartitionLog]:
@@ -190,6 +207,11 @@ class LogDirectory:
         """Whether clients' appends are taken: free space is above the reserve."""
         return self._context.accepting
 
+    def stored(self) -> set[PartitionKey]:
+        """The partitions of which anything is here, whether they are open or not."""
+        entries = (*self._keeper.table.keys(), *self._context.durable_ends.keys())
+        return {*_keys_of(self._present), *entries, *self.damaged}
+
     def get(self, topic_id: UUID, partition: int) -> PartitionLog | None:
         """An open partition."""
         return self._logs.get((topic_id, partition))
@@ -209,7 +231,9 @@ class LogDirectory:
         missing = [number for number in partitions if (topic_id, number) not in self._logs]
         found: list[PartitionLog] = []
         created = False
-        for partition in missing:
+        if self._deleted and any((topic_id, number) in self._deleted for number in missing):
+            await self.forget_deleted()
+        async for partition in pausing(missing):
             new = self._make_directory(topic_id, partition, config)
             created = created or new
             saved = None if new else self._keeper.table.get((topic_id, partition))
@@ -220,7 +244,7 @@ class LogDirectory:
                 self._logs[log.key] = log
         for start in range(0, len(found), RECOVERIES_PER_JOB):
             await self._recover(found[start : start + RECOVERIES_PER_JOB])
-        if created:
+        if created or self._names.new:  # also those of an earlier call that failed
             self.committer.mark_dirty(self._names)
             await self._names.durable(self._context)
             self._check_online()
@@ -231,7 +255,60 @@ class LogDirectory:
 
         Raises KAFKA_STORAGE_ERROR.
         """
+        await self._take_away(topic_id, partition, removal.DELETED_SUFFIX)
+        await self.delete_damaged((topic_id, partition))
+
+    async def delete_damaged(self, key: PartitionKey) -> None:
+        """Remove the copy that was kept aside, if there is one. Raises KAFKA_STORAGE_ERROR."""
+        if key in self.damaged:
+            await removal.remove_partition(self._context, f"{key[0]}-{key[1]}{removal.DAMAGED_SUFFIX}")
+            self.damaged.discard(key)
+
+    async def forget_deleted(self) -> None:
+        """Wait until nothing of deleted copies can reach new ones. Raises KAFKA_STORAGE_ERROR."""
+        context, deleted = self._context, dict(self._deleted)
+        if not deleted:
+            return
+        if any(log and log.loaded and (log.truncating or log.loaded.replacing) for log in deleted.values()):
+            await context.settled()
+        for worker in (context.writer, context.janitor):
+            await on_worker(context.threads, worker, lambda: None)
+        await self._keeper.save()
+        self._check_online()
+        try:
+            await on_worker(context.threads, self.committer.worker, context.durable_ends.removals())
+        except OSError as error:
+            raise context.refused(error) from error
+        for key in deleted:
+            self._deleted.pop(key, None)
+
+    async def renew(self, old: PartitionLog, start: int, epochs: LeaderEpochs) -> PartitionLog:
+        """Put an empty log that begins at `start` in place of a copy. Raises KAFKA_STORAGE_ERROR.
+
+        An offline copy is kept aside, unless an earlier one is there.
+        """
+        self._check_online()
+        was_plain, keep = old.plaintext_history, not old.online and old.key not in self.damaged
+        await self._take_away(*old.key, removal.DAMAGED_SUFFIX if keep else removal.DELETED_SUFFIX)
+        if keep:
+            self.damaged.add(old.key)
+        log = await self.open_partition(*old.key, old.config)
+
+        def begin(files: Files, path: str) -> None:
+            if was_plain:
+                plain_history.take_away(files, path)
+            save_epochs(files, path, epochs)
+            partition_notes.save(files, path, PartitionNotes(start))
+
+        await log.save_file(begin, "begin anew")
+        await self._recover([log])
+        log.check_usable()
+        return log
+
+    async def _take_away(self, topic_id: UUID, partition: int, suffix: str) -> None:
         log = self._logs.pop((topic_id, partition), None)
+        if self._context.replicated:
+            self._deleted[topic_id, partition] = log
         if log is not None:
             self._keeper.forget(log)
             log.delete()
@@ -241,14 +318,19 @@ class LogDirectory:
         self._context.durable_ends.remove((topic_id, partition))
         self._present.discard(name)
         self._names.new.discard(f"{self._context.partitions_path}/{name}")
-        await removal.remove_partition(self._context, name)
+        try:
+            await removal.remove_partition(self._context, name, suffix)
+        except StorageFailed:
+            self._present.add(name)  # it must not be taken for a new, empty directory
+            raise
 
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
         """Delete the partitions of all other topics, which completes deletions that a crash interrupted.
         Return their names, including those that were already renamed for removal."""
         ids = set(known_ids)
         known = {str(topic_id) for topic_id in ids}
-        strangers = sorted(name for name in self._present if name.rpartition("-")[0] not in known)
+        names = self._present | {f"{key[0]}-{key[1]}" for key in self.damaged}
+        strangers = sorted(name for name in names if name.rpartition("-")[0] not in known)
         # A crash between a deletion and the next checkpoint leaves entries that nothing else removes.
         for gone in [key for key in self._keeper.table.keys() if key[0] not in ids]:  # noqa: SIM118
             self._keeper.remove(gone)
@@ -299,6 +381,8 @@ class LogDirectory:
         self._check_online()
         if self._keeper.table.get((topic_id, partition)) is not None:
             return False  # it existed: recovery says what is missing
+        if self._context.replicated and self._context.durable_ends.get((topic_id, partition)) is not None:
+            return False
         try:
             path = f"{self._context.partitions_path}/{name}"
             self.files.make_directory(path)
@@ -387,7 +471,7 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
             framed_file.replace(files, name, table.image(clean=False))
             return table, False
         flags, payload = found
-        table = load_table(name, payload)
+        table = load_table(name, payload, flags)
     except FormatTooNew as error:
         raise DirectoryTooNew(error.message, "start the version of the broker that wrote it") from None
     except FramedFileDamaged as error:

@@ -64,8 +64,11 @@ def load_epochs(
 
 def save_epochs(files: Files, directory: str, epochs: LeaderEpochs) -> None:
     """Replace the file durably. Raises OSError."""
-    content = framed_file.encode(EPOCHS_MAGIC, EPOCHS_VERSION, epochs.encode())
-    framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", content)
+    framed_file.replace(files, f"{directory}/{EPOCHS_NAME}", epochs_file(epochs))
+
+
+def epochs_file(epochs: LeaderEpochs) -> bytes:
+    return framed_file.encode(EPOCHS_MAGIC, EPOCHS_VERSION, epochs.encode())
 
 
 def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names: list[str]) -> LeaderEpochs:

@@ -73,6 +73,12 @@ class LeaderEpochs:
         written = [entry for entry in self.entries if entry[1] < log_end_offset]
         return LeaderEpochs([*written, (epoch, log_end_offset)])
 
+    def between(self, start: int, end: int) -> list[tuple[int, int]]:
+        """The entries that begin at `start` or later, and before `end`."""
+        if self._starts[-1] < start:
+            return []
+        return [entry for entry in self.entries if start <= entry[1] < end]
+
     def epoch_for(self, offset: int) -> int:
         """The epoch a batch at `offset` carries (the first one for offsets before it)."""
         return self._epochs[max(0, bisect_right(self._starts, offset) - 1)]

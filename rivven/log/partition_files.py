@@ -59,6 +59,8 @@ class OpenPlan:
     """The topic has only sealed segments, so a plain one is refused."""
     compacted: bool = False
     """The topic is compacted, so offsets may be missing where that was not noted yet."""
+    replicated: bool = False
+    """Epochs are the controller's. Recovery raises none, and takes the newest ones from the batches."""
 
 
 @dataclass(slots=True)

@@ -62,6 +62,8 @@ class PartitionLog(LogStore):
             except StorageFailed:
                 return None
         segments = self.closed_segments()
+        if self.copied_end is not None:
+            segments = [segment for segment in segments if segment.end_offset <= self.copied_end]
         if (
             not segments
             or loaded.replacing

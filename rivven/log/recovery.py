@@ -7,6 +7,8 @@ pages reach the disk in any order. The cut bytes are kept beside the log, and th
 durable end is lost, every whole batch counts as durable. Below the recovery point only the end of each
 segment is read, which must meet the next segment. Scanned segments get new indexes. Sealed segments are
 walked by frame lengths and checksums, without a key. The calls block, so they run at start-up or on a thread.
+
+In a cluster the epoch does not rise here, because the controller begins a new one after every start.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from struct import Struct
 
 from rivven.log import partition_notes, plain_history
 from rivven.log.batch_order import batch_end, offset_fault
-from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes
+from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes, remove_oldest
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import File, FileCache, FileRef, Files
@@ -39,6 +41,7 @@ from rivven.log.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import index_paths, save_index
 from rivven.log.segment_kind import PlainRefused, SegmentRefused, headers_from, learn
+from rivven.records.batch import BatchHeader
 
 NOT_INDEXED = -1
 _index_entry = Struct(">II")
@@ -101,6 +104,8 @@ class _Recovery:
         self._risen: LeaderEpochs | None = None
         self._names_before = list(self._names)
         self._epoch_seen = False
+        self._epoch_runs: list[list[int]] = []
+        """Batches behind the recovery point with the same epoch: epoch, start, first and last offset."""
 
     def run(self) -> Opened:
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
@@ -110,6 +115,8 @@ class _Recovery:
             # The next crash must not lose an accepted segment or bring back one that was cut.
             self._files.sync_directory(self._directory)
         kept, log_end = self._scan_tail(segments)
+        if self._cut_bytes and self._plan.replicated:
+            remove_oldest(self._files, self._directory, self._names)
         log_end = self._notes.past_given_up(log_end)
         durable_end = self._point if self._durable_end is None else self._durable_end
         if log_end < durable_end:
@@ -146,10 +153,33 @@ class _Recovery:
             partition_notes.save(self._files, self._directory, notes)
         self._notes = notes
         epochs = self._load_epochs(kept) if self._risen is None else self._risen
+        if self._plan.replicated:
+            epochs = self._as_in_batches(epochs, log_end)
         if epochs.entries[-1][1] > log_end:
             epochs = epochs.continued(epochs.current, log_end)
             save_epochs(self._files, self._directory, epochs)
         return epochs
+
+    def _as_in_batches(self, epochs: LeaderEpochs, log_end: int) -> LeaderEpochs:
+        """The file of a replicated log may be behind its batches, or ahead of them (`epoch_saver`)."""
+        before = epochs.entries
+        for epoch, start, first, last in self._epoch_runs:
+            if not epochs.epoch_for(first) == epochs.epoch_for(last) == epoch:
+                try:
+                    epochs = epochs.continued(epoch, start)
+                except ValueError as error:
+                    raise PartitionDamaged(self._directory, 0, f"at offset {first}: {error}") from None
+        epochs.cut_end(log_end)
+        if epochs.entries != before:
+            save_epochs(self._files, self._directory, epochs)
+        return epochs
+
+    def _note_epoch(self, header: BatchHeader, start: int) -> None:
+        runs = self._epoch_runs
+        if runs and runs[-1][0] == header.leader_epoch:
+            runs[-1][-1] = header.last_offset
+        elif header.last_offset >= self._point:
+            runs.append([header.leader_epoch, start, header.base_offset, header.last_offset])
 
     def _is_new(self) -> bool:
         """Whether nothing was ever written to the partition."""
@@ -290,7 +320,9 @@ class _Recovery:
                     break
                 if reason := offset_fault(self._notes, segment.base_offset, expected, limit, header):
                     raise BatchDamaged(position, reason)
-                if header.leader_epoch > 0:
+                if self._plan.replicated:
+                    self._note_epoch(header, expected)
+                elif header.leader_epoch > 0:
                     self._epoch_seen = True
                 stored_bytes = position + len(stored) - segment.end_position
                 segment.note(header.last_offset, stored_bytes, header.max_timestamp, self._plan.interval)
@@ -354,7 +386,7 @@ class _Recovery:
 
     def _raise_epoch(self, kept: list[Segment], log_end: int) -> None:
         """Raise the epoch durably BEFORE cutting, so that no crash leaves a cut log in its old epoch."""
-        if self._risen is not None:
+        if self._risen is not None or self._plan.replicated:
             return
         epochs = self._load_epochs(kept)
         newest = epochs.current

@@ -19,6 +19,8 @@ from rivven.log.descriptors import with_retries
 from rivven.log.files import Files
 
 DELETED_SUFFIX = ".deleted"
+DAMAGED_SUFFIX = ".damaged"
+"""A damaged copy in a cluster, which is kept until the new one is synced."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -50,16 +52,16 @@ class Names:
             await context.committer.round_end()
 
 
-async def remove_partition(context: LogContext, name: str) -> None:
+async def remove_partition(context: LogContext, name: str, suffix: str = DELETED_SUFFIX) -> None:
     """Rename a partition's directory away, durably, and remove its files in the background.
 
-    Raises KAFKA_STORAGE_ERROR.
+    With another `suffix` the files stay. Raises KAFKA_STORAGE_ERROR.
     """
     future: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
     path = f"{context.partitions_path}/{name}"
 
     def job() -> None:
-        reason = _rename_away(context.files, context.partitions_path, path)
+        reason = _rename_away(context.files, context.partitions_path, path, suffix)
         context.threads.post(partial(_finish, future, reason))
 
     context.committer.run(job)
@@ -67,7 +69,8 @@ async def remove_partition(context: LogContext, name: str) -> None:
     if reason is not None:
         _log.error("partition directory %s cannot be removed: %s", path, reason)
         raise StorageFailed("the broker's disk refused to delete a partition")
-    context.in_background(partial(remove_tree, context.files, path + DELETED_SUFFIX))
+    if suffix == DELETED_SUFFIX:
+        context.in_background(partial(remove_tree, context.files, path + suffix))
 
 
 def leftovers(names: Iterable[str]) -> list[str]:
@@ -87,10 +90,12 @@ def remove_tree(files: Files, path: str) -> None:
         _log.warning("%s: not removed, the next start tries again: %s", path, error)
 
 
-def _rename_away(files: Files, parent: str, path: str) -> str | None:
+def _rename_away(files: Files, parent: str, path: str, suffix: str) -> str | None:
     try:
         if files.exists(path):
-            files.rename(path, path + DELETED_SUFFIX)
+            if files.exists(path + suffix):  # of an earlier copy of the same partition
+                remove_tree(files, path + suffix)
+            files.rename(path, path + suffix)
         with_retries(partial(files.sync_directory, parent))
     except OSError as error:
         return str(error)

@@ -63,11 +63,13 @@ def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Kn
     keys = {partition: _key_of(partition) for partition in partitions}
     path = f"{root}/{CHECKPOINT_NAME}"
     found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
-    table = None if found is None else load_table(path, found[1])
+    table = None if found is None else load_table(path, found[1], found[0])
     ends = _ends_in(files, root)
     known = {}
     for partition, key in keys.items():
         entry = UNKNOWN if table is None else table.get(key) or NEVER_SAVED
+        if table is not None and table.replicated:
+            entry = entry._replace(high_watermark=max(0, entry.high_watermark))
         noted = Noted(UNKNOWN_END, 0) if ends is None else ends.get(key)
         end = 0 if noted is None else noted.durable_end
         known[partition] = Known(entry, None if end == UNKNOWN_END else max(entry.recovery_point, end))
@@ -126,7 +128,11 @@ def epoch_faults(
 
     epochs = read_epochs(files, directory) or rebuild_epochs((batch[2] for batch in batches()), saved, names)
     check = EpochCheck(epochs, max(notes.log_start_offset, saved.log_start_offset))
-    yield from filter(None, (check.see(*batch) for batch in batches()))
+    # Behind the recovery point of a replicated log, the file may not have the epochs yet.
+    known = (
+        each for each in batches() if saved.high_watermark < 0 or each[2].last_offset < saved.recovery_point
+    )
+    yield from filter(None, (check.see(*batch) for batch in known))
     if check.stray is not None and check.stray[1] is not None:
         yield check.stray[1]
 

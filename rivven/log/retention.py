@@ -25,6 +25,8 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
 
     Raises OFFSET_OUT_OF_RANGE above the high watermark, and KAFKA_STORAGE_ERROR.
     """
+    if log.usable().unsaved_epochs:  # until they are saved, only their batches have them
+        await log.context.epoch_saver.flush()
     loaded = log.usable()
     if offset > log.committed_end or offset < 0:
         raise OffsetOutOfRange(f"offset {offset} is not in {log.log_start_offset}..{log.committed_end}")
@@ -48,7 +50,7 @@ async def delete_expired(log: PartitionLog, now_ms: int) -> int:
     start = log.log_start_offset
     if log.config.deletes and not loaded.replacing:
         await _learn_timestamps(log, loaded)
-        if not log.deleted and log.online and log.usable() is loaded:
+        if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             start = max(start, _new_start(log, loaded, now_ms))
     log.advance_start(start)
     if log.log_start_offset > loaded.saved_start or not loaded.notes_saved:

@@ -19,6 +19,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import RivvenError, StorageFailed
 from rivven.log import (
     compaction_swap,
+    cut_files,
     partition_notes,
     plain_history,
 )
@@ -27,7 +28,6 @@ from rivven.log.compaction import ClosedSegment
 from rivven.log.compaction_swap import PreparedSegment
 from rivven.log.context import LogContext
 from rivven.log.descriptors import is_shortage
-from rivven.log.epoch_file import save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, File, Files, PatientFiles
 from rivven.log.hot_tail import HotTail
@@ -78,6 +78,7 @@ class LoadedLog:
         "saved_start",
         "segments",
         "touched",
+        "unsaved_epochs",
     )
 
     def __init__(
@@ -91,6 +92,8 @@ class LoadedLog:
         self.segments = segments
         self.producers = producers
         self.epochs = epochs
+        self.unsaved_epochs: tuple[int, int] | None = None
+        """From which offset on the file may differ from `epochs`, and the newest epoch that it had."""
         self.dirty = dirty
         """Files with bytes that no round has begun to sync."""
         self.notes = notes
@@ -180,12 +183,14 @@ class LogStore:
     __slots__ = (
         "config",
         "context",
+        "copied_end",
         "deleted",
         "durable_end",
         "failure_listener",
         "high_watermark",
         "hot_tail",
         "leader_epoch",
+        "leading_epoch",
         "loaded",
         "log_end_offset",
         "log_start_offset",
@@ -193,10 +198,13 @@ class LogStore:
         "oldest_timestamp",
         "partition",
         "progress_listener",
+        "saved_high_watermark",
         "size_bytes",
+        "tombstones_end",
         "topic_id",
         "truncating",
         "written_end",
+        "written_listener",
     )
 
     def __init__(
@@ -210,6 +218,15 @@ class LogStore:
         self.log_start_offset = saved.log_start_offset
         self.log_end_offset = self.written_end = self.durable_end = saved.log_end_offset
         self.leader_epoch = saved.leader_epoch
+        self.leading_epoch = -1
+        """The epoch in which this copy leads a cluster. It becomes `leader_epoch` with its first batch."""
+        self.saved_high_watermark = saved.high_watermark
+        self.tombstones_end = saved.tombstones_end
+        """Below this offset, compaction has dropped tombstones here or in the log that this one copies."""
+        self.copied_end: int | None = None
+        """How far a follower has come that is catching up. Compaction stays below it."""
+        self.written_listener: Callable[[], None] | None = None
+        """Called on the loop when the written end has moved, before those bytes are synced."""
         self.size_bytes = saved.size_bytes
         self.oldest_timestamp = saved.oldest_timestamp
         """Largest timestamp in the oldest segment when nothing is loaded; -1 unknown."""
@@ -268,25 +285,35 @@ class LogStore:
     @property
     def recovery_point(self) -> int:
         """Everything below is durable, indexes of full segments included."""
-        loaded = self.loaded
+        loaded, point = self.loaded, self.durable_end
         if loaded is not None and loaded.finishing:
-            return min(self.durable_end, loaded.finishing[0].segment.base_offset)
-        return self.durable_end
+            point = min(point, loaded.finishing[0].segment.base_offset)
+        if loaded is not None and loaded.unsaved_epochs:
+            point = min(point, loaded.unsaved_epochs[0])
+        return point
 
     @property
     def checkpoint_entry(self) -> CheckpointEntry:
         """What the directory's checkpoint should say about this log."""
+        unsaved = None if self.loaded is None else self.loaded.unsaved_epochs
+        committed = -1
+        if self.context.replicated:
+            owned = self.high_watermark is not _nothing_committed
+            committed = self.high_watermark() if owned else max(0, self.saved_high_watermark)
         return CheckpointEntry(
-            self.leader_epoch,
+            self.leader_epoch if unsaved is None else unsaved[1],
             self.log_start_offset,
             max(self.recovery_point, self.log_start_offset),
             self.log_end_offset,
             self.size_bytes,
             self.oldest_timestamp,
+            min(committed, self.durable_end),
+            self.tombstones_end,
         )
 
     def checkpoint_saved(self, entry: CheckpointEntry) -> None:
         """Learn that this entry is on the disk."""
+        self.saved_high_watermark = entry.high_watermark
         if self.loaded is not None:
             self.loaded.saved_recovery_point = entry.recovery_point
             self.loaded.saved_start = entry.log_start_offset
@@ -328,12 +355,16 @@ class LogStore:
 
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
         """OffsetForLeaderEpoch: (largest epoch <= `epoch`, its end offset), (-1, -1) when unknown."""
-        if epoch == self.leader_epoch:
+        if epoch == self.leader_epoch or self.leader_epoch < epoch == self.leading_epoch:
             return epoch, self.log_end_offset
+        if self.leader_epoch < epoch < self.leading_epoch:
+            return self.leader_epoch, self.log_end_offset
         return self.usable().epochs.end_offset(epoch, self.log_end_offset)
 
     def epoch_for_offset(self, offset: int) -> int:
         """The leader epoch the batch at `offset` carries."""
+        if offset >= self.log_end_offset and self.leading_epoch > self.leader_epoch:
+            return self.leading_epoch
         if self.leader_epoch == 0:
             return 0
         return self.usable().epochs.epoch_for(offset)
@@ -360,6 +391,7 @@ class LogStore:
             self.config.encryption_enabled,
             context.only_sealed(self.topic_id),
             self.config.compacted,
+            context.replicated,
         )
 
     def adopt(self, opened: Opened) -> None:
@@ -372,9 +404,13 @@ class LogStore:
         self.context.loads += 1
         self.log_start_offset = opened.log_start_offset
         self.log_end_offset = self.written_end = self.durable_end = opened.log_end_offset
-        self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)
         self.size_bytes = sum(segment.written_position for segment in loaded.segments)
-        loaded.epochs.cut_start(self.log_start_offset)
+        if self.context.replicated:
+            # All epochs are kept, because a follower that ends near the log start is compared by them.
+            self.leader_epoch = loaded.epochs.current
+        else:
+            self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)
+            loaded.epochs.cut_start(self.log_start_offset)
         loaded.saved_recovery_point = loaded.saved_start = self.log_start_offset
         self.context.durable_ends.put(self.key, Noted(self.durable_end, opened.kept_bytes))
         if not opened.noted:  # an older version wrote this partition
@@ -442,6 +478,8 @@ class LogStore:
     async def save_file(self, save: Callable[[Files, str], None], action: str) -> None:
         """Run `save(files, directory)` on a thread, after earlier ones. Raises KAFKA_STORAGE_ERROR."""
         context = self.context
+        if self.deleted:
+            return  # a new copy may have its directory by now
         job = partial(save, PatientFiles(context.files, context.cache), self.path)
         try:
             await on_worker(context.threads, context.janitor, job)
@@ -458,26 +496,34 @@ class LogStore:
         await self.save_file(partial(partition_notes.save, notes=notes), "write notes")
         loaded.notes_saved = loaded.notes_saved or notes is loaded.notes
 
-    async def change_epochs(self, loaded: LoadedLog, epochs: LeaderEpochs) -> None:
-        """Make these epochs durable and then use them. Raises KAFKA_STORAGE_ERROR."""
-        try:
-            # The checkpoint goes first where a crash would otherwise bring back a higher epoch, or records
-            # below the log start, whose epochs are already dropped.
-            if epochs.current < self.leader_epoch or loaded.saved_start < self.log_start_offset:
-                self.leader_epoch = min(self.leader_epoch, epochs.current)
-                await self.context.checkpoints.save(self)
-                self.check_usable()
-            await self.save_file(partial(save_epochs, epochs=epochs), "write leader epochs")
-            loaded.epochs = epochs
-        finally:
-            self.leader_epoch = loaded.epochs.current
+    def begin_epoch(self, epoch: int, offset: int) -> None:
+        """Let a replicated log carry `epoch` from its end on. Raises ValueError if that goes back."""
+        loaded = self.loaded or self.usable()
+        loaded.epochs = loaded.epochs.continued(epoch, offset)
+        since, saved = loaded.unsaved_epochs or (offset, self.leader_epoch)
+        loaded.unsaved_epochs = min(since, self.log_end_offset), saved
+        self.leader_epoch = epoch
+        self.context.epoch_saver.note(self)
+
+    def epochs_to_save(self) -> LeaderEpochs | None:
+        loaded = self.loaded
+        if loaded is None or self.deleted or self.truncating or not self.online:
+            return None
+        return loaded.epochs if loaded.unsaved_epochs else None
+
+    def epochs_saved(self, epochs: LeaderEpochs) -> None:
+        if self.loaded is not None and self.loaded.epochs is epochs:
+            self.loaded.unsaved_epochs = None
+            self.context.checkpoints.note(self)
 
     # -- removing segments -----------------------------------------------------------------------------------
 
     def advance_start(self, offset: int) -> None:
         """Let the log start at `offset`, unless it starts later. `save_start` makes that durable."""
         if offset > self.log_start_offset:
-            self.usable().epochs.cut_start(offset)
+            epochs = self.usable().epochs
+            if not self.context.replicated:
+                epochs.cut_start(offset)
             self.log_start_offset = offset
             self.tell_progress()
 
@@ -505,7 +551,22 @@ class LogStore:
         if gone:
             self.size_bytes -= freed
             self._discard(loaded, gone)
+            if self.context.replicated and self.disk_bytes > self.size_bytes:
+                self.context.in_background(partial(self._remove_cut_files, loaded.segments[0].base_offset))
         return freed
+
+    def _remove_cut_files(self, first_segment: int) -> None:
+        """Runs on a thread."""
+        try:
+            size = cut_files.remove_below(self.context.files, self.path, first_segment)
+        except OSError as error:
+            _log.warning("%s: cut files are not removed: %s", self.path, error)
+        else:
+            self.context.threads.post(partial(self._note_kept, size))
+
+    def _note_kept(self, size: int) -> None:
+        if not self.deleted and (noted := self.context.durable_ends.get(self.key)) is not None:
+            self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
 
     def forget(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
         """Keep nothing in memory for these segments, nor their files open."""
@@ -533,6 +594,8 @@ class LogStore:
         loaded = self.usable()
         # Recovery accepts gaps in the offsets only below the recovery point that is on the disk.
         bound = min(self.committed_end, loaded.saved_recovery_point)
+        if self.context.replicated:  # even after a crash, no ordinary cut reaches a rewritten segment
+            bound = min(bound, self.saved_high_watermark)
         segments = []
         for number, segment in enumerate(loaded.segments[:-1]):
             end = loaded.end_of(number, self.log_end_offset)
@@ -579,6 +642,10 @@ class LogStore:
         base, end = prepared.base_offset, prepared.end_offset
         bases = {segment.base_offset for segment in replaced}
         try:
+            if context.replicated and prepared.tombstones_end:
+                self.tombstones_end = max(self.tombstones_end, prepared.tombstones_end)
+                await context.checkpoints.save(self)
+                self.check_usable()
             # Save this first, so that a gap at the segment's end does not look like a loss after a crash.
             await self.change_notes(loaded, loaded.notes.with_reach(base, end, bases))
             file = await on_worker(

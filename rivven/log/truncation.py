@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven.log.cut_files import keep_segment, keep_tail
+from rivven.log.cut_files import keep_segment, keep_tail, remove_oldest
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import Opened, OpenPlan
 from rivven.log.recovery import recover
@@ -41,6 +41,7 @@ def cut_and_reopen(files: Files, cache: FileCache, plan: OpenPlan, tail: list[Se
     """
     directory, first = plan.directory, tail[0]
     names = files.list(directory)
+    remove_oldest(files, directory, names)
     for segment in reversed(tail):
         for path in filter(files.exists, companions(segment)):
             files.remove(path)

@@ -100,7 +100,9 @@ def verify(files: Files, path: str) -> Report:
     lock = lock_directory(files, path)
     try:
         partitions = sorted(files.list(f"{path}/{PARTITIONS_NAME}"))
-        known = _known(files, path, [name for name in partitions if not name.endswith(".deleted")])
+        known = _known(
+            files, path, [name for name in partitions if not name.endswith((".deleted", ".damaged"))]
+        )
         ends = {
             name: _verify_partition(files, f"{path}/{PARTITIONS_NAME}/{name}", report, known[name])
             for name in known
@@ -300,7 +302,7 @@ def _verify_checkpoint(files: Files, path: str, ends: dict[str, int], report: Re
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
         if found is None:
             return
-        table = load_table(path, found[1])
+        table = load_table(path, found[1], found[0])
     except (FramedFileDamaged, FormatTooNew) as error:
         report.add(path, None, str(error), damage=True)
         return

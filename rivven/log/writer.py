@@ -10,6 +10,7 @@ because sealing holds the interpreter lock and a second thread would only add wa
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import logging
 import os
@@ -55,6 +56,9 @@ from rivven.records.batch import (
     patch_log_append_time,
     patch_offset_and_epoch,
 )
+
+REPLICA_BATCHES_PER_TURN = 256
+"""A follower places this many batches in one turn of the loop, which takes about 2 ms."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -192,6 +196,8 @@ class LogWriter:
         """The file holds everything below `written_end` now."""
         store = self._store
         store.written_end = written_end
+        if store.written_listener is not None:
+            store.written_listener()
         committer = self._context.committer
         if store.config.flush_messages == 1:
             committer.mark_dirty(self)
@@ -208,35 +214,55 @@ class LogWriter:
         self._context.committer.mark_dirty(self)
 
     def cancel_flush(self) -> None:
-        """Stop the timer of flush.ms, because the log is deleted."""
+        """Stop the timer of flush.ms and drop what waits to be written, because the log is deleted."""
+        self._queue.take()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
 
     # -- following a leader ----------------------------------------------------------------------------------
 
-    async def append_replica(self, batches: memoryview, fetch_offset: int, now_ms: int) -> None:
+    async def append_replica(
+        self,
+        batches: memoryview,
+        fetch_offset: int,
+        now_ms: int,
+        epochs: Sequence[tuple[int, int]] = (),
+        *,
+        internal: bool = False,
+    ) -> int:
         """Append the whole batches that a leader sent for `fetch_offset`, without changing a byte of them.
 
-        Offsets may have gaps, because the leader may have compacted. The caller waits for one call of this
-        or of `truncate_to` before the next. Raises OFFSET_OUT_OF_RANGE when the batches do not continue
-        this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the refused one may stay.
+        Offsets may have gaps, because the leader may have compacted. Its `epochs` say what began within them.
+        The caller waits for one call of this or of `truncate_to` before the next. Raises OFFSET_OUT_OF_RANGE
+        when the batches do not continue this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the
+        refused one may stay. Returns the offset after the last batch.
         """
-        end = fetch_offset
-        for position, header in iterate_batches(batches):
-            if not crc_matches(batches, position, header):
-                raise CorruptBatch("the CRC-32C of a replicated batch does not match")
-            if not end <= header.base_offset <= header.last_offset <= end + RELATIVE_OFFSET_MAX:
-                raise OffsetOutOfRange(f"a batch at offset {header.base_offset} cannot follow offset {end}")
-            if not self._context.accepting:
-                self._context.check_room(self._store.path, internal=False)
-            if header.leader_epoch != self._ending_at(end).epochs.current:
-                await self._begin_epoch(header.leader_epoch, end)
-            if header.base_offset > end:
-                await self._allow_gap(header, end, now_ms)
-            batch = batches[position : position + header.size_bytes]
-            stamped = header.max_timestamp if header.log_append_time else -1
-            self._place(self._ending_at(end), batch, header, header.base_offset, stamped, now_ms)
-            end = header.last_offset + 1
+        store, queue, end = self._store, self._queue, fetch_offset
+        if not self._context.accepting:
+            self._context.check_room(store.path, internal=internal)
+        try:
+            for count, (position, header) in enumerate(iterate_batches(batches), 1):
+                base, last, following = header.base_offset, header.last_offset, position + header.size_bytes
+                if not crc_matches(batches, position, header):
+                    raise CorruptBatch("the CRC-32C of a replicated batch does not match")
+                if not end <= base <= last <= end + RELATIVE_OFFSET_MAX:
+                    raise OffsetOutOfRange(f"a batch at offset {base} cannot follow offset {end}")
+                if count % REPLICA_BATCHES_PER_TURN == 0:
+                    await asyncio.sleep(0)
+                if base > end:
+                    await self._allow_gap(header, end, now_ms)
+                loaded = self._ending_at(end)
+                if header.leader_epoch != store.leader_epoch:
+                    self._follow_epochs(header, end, epochs)
+                if following < len(batches):
+                    queue.gathering = True
+                stamped = header.max_timestamp if header.log_append_time else -1
+                self._place(loaded, batches[position:following], header, base, stamped, now_ms)
+                end = last + 1
+        finally:
+            queue.release()
+            self._drop_epochs_behind_end()
+        return end
 
     def _ending_at(self, offset: int) -> LoadedLog:
         """Check the log's end. A failed write moves it back, and that must not be taken for a gap."""
@@ -245,15 +271,25 @@ class LogWriter:
             raise OffsetOutOfRange(f"the log ends at offset {self._store.log_end_offset}, not at {offset}")
         return loaded
 
-    async def _begin_epoch(self, epoch: int, end: int) -> None:
-        """Make an epoch durable after all batches before it, and before its own first batch."""
-        await self.flush()
-        loaded = self._ending_at(end)
+    def _follow_epochs(self, header: BatchHeader, end: int, epochs: Sequence[tuple[int, int]]) -> None:
+        """Begin the epoch of a batch, and those that the leader has in the gap before it."""
+        store = self._store
+        begun = [entry for entry in epochs if end <= entry[1] <= header.base_offset]
         try:
-            epochs = loaded.epochs.continued(epoch, end)
+            if begun and begun[0][1] > end > 0:
+                store.begin_epoch(store.epoch_for_offset(end - 1), end)  # drops an epoch without batches
+            for epoch, start in begun:
+                store.begin_epoch(epoch, start)
+            if header.leader_epoch != store.leader_epoch:
+                store.begin_epoch(header.leader_epoch, end)
         except ValueError as error:
             raise CorruptBatch(str(error)) from None
-        await self._context.to_its_end(self._store.change_epochs(loaded, epochs))
+
+    def _drop_epochs_behind_end(self) -> None:
+        """The batches with which they began could not be written."""
+        loaded, end = self._store.loaded, self._store.log_end_offset
+        if loaded is not None and loaded.epochs.between(end + 1, LONG_MAX):
+            self._store.begin_epoch(loaded.epochs.epoch_for(end - 1), end)
 
     async def _allow_gap(self, header: BatchHeader, end: int, now_ms: int) -> None:
         """Note durably that the batch's segment has gaps, or recovery would take them for damage."""
@@ -297,6 +333,7 @@ class LogWriter:
                 await self._cut(loaded, tail, cut)
         finally:
             store.truncating = False
+            context.epoch_saver.note(store)  # it has passed over this log meanwhile
         if store.failure_listener is not None:
             store.failure_listener(store, store.log_end_offset, StorageFailed("the log was truncated"))
         if isinstance(store.usable().active.sealed, SegmentHeader):
@@ -540,6 +577,7 @@ class LogWriter:
         store.size_bytes -= sum(batch.size for batch in batches)
         store.log_end_offset = store.written_end
         self._take_back(loaded, batches)
+        self._drop_epochs_behind_end()
         self._context.log_error(f"{store!r}: {len(batches)} appends taken back: {failure}")
         if store.failure_listener is not None:
             store.failure_listener(store, store.log_end_offset, self._context.refused(failure.error))
@@ -803,7 +841,15 @@ def _cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFai
 class WriteQueue:
     """One partition's queue. Its bytes are those of requests in flight, whose memory is budgeted."""
 
-    __slots__ = ("_context", "_in_flight", "_owner", "_waiting", "_waiting_bytes", "_waits_for_round")
+    __slots__ = (
+        "_context",
+        "_in_flight",
+        "_owner",
+        "_waiting",
+        "_waiting_bytes",
+        "_waits_for_round",
+        "gathering",
+    )
 
     def __init__(self, context: LogContext, owner: LogWriter) -> None:
         self._context = context
@@ -812,11 +858,17 @@ class WriteQueue:
         self._waiting_bytes = 0
         self._in_flight = False
         self._waits_for_round = False
+        self.gathering = False
+        """More batches are about to come. `release` writes them all with one call."""
 
     @property
     def idle(self) -> bool:
         """Nothing waits and nothing is being written: the next batch may be written at once."""
-        return not self._in_flight and not self._waiting
+        return not (self._in_flight or self._waiting or self.gathering)
+
+    def release(self) -> None:
+        self.gathering = False
+        self._dispatch()
 
     def put(self, batch: Queued) -> None:
         """Write after everything put before."""
@@ -825,7 +877,7 @@ class WriteQueue:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        if self._in_flight or not self._waiting:
+        if self._in_flight or self.gathering or not self._waiting:
             return
         if self._context.slow or self._waiting_bytes >= self._context.limits.thread_write_bytes:
             self._submit()
@@ -839,13 +891,13 @@ class WriteQueue:
         self._waits_for_round = False
         self._dispatch()
 
-    def _take(self) -> list[Queued]:
+    def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []
         self._waiting_bytes = 0
         return batches
 
     def _write_here(self) -> None:
-        batches = self._take()
+        batches = self.take()
         started = self._context.clock.monotonic()
         failure = _attempt(self._context, batches)
         if self._context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
@@ -854,7 +906,7 @@ class WriteQueue:
 
     def _submit(self) -> None:
         ahead = self._seal_ahead()
-        batches = self._take()
+        batches = self.take()
         self._in_flight = True
 
         def job() -> None:
@@ -889,7 +941,7 @@ class WriteQueue:
         if whole:
             self._owner.batches_written(batches[:whole])
         if failure is not None:
-            self._owner.batches_failed(batches[whole:] + self._take(), failure)
+            self._owner.batches_failed(batches[whole:] + self.take(), failure)
 
 
 def _attempt(context: LogContext, batches: Sequence[Queued]) -> WriteFailed | None:

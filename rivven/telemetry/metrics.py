@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from rivven.telemetry.instruments import Histogram
+from rivven.telemetry.replication_metrics import ReplicationMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
 
 
-class Metrics(SecurityMetrics, StorageMetrics):
+class Metrics(SecurityMetrics, ReplicationMetrics, StorageMetrics):
     """The broker's metrics. Belongs to the event loop except `commit_round`, which the committer thread
     calls."""
 
@@ -26,6 +27,7 @@ class Metrics(SecurityMetrics, StorageMetrics):
         self._define_requests()
         self._define_security()
         self._define_storage()
+        self._define_replication()
         self._define_loop()
 
     # --- what components report -----------------------------------------------------------------------------

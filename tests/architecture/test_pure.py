@@ -25,6 +25,8 @@ PURE = (
     "rivven.machine.state_machine",
     "rivven.cluster.metadata*",
     "!rivven.cluster.metadata.service",  # drives the machine
+    "rivven.cluster.replication.following",
+    "rivven.cluster.replication.leading",
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
     "!rivven.groups.journal",  # reads and appends the partition

@@ -26,6 +26,8 @@ SEEDS_PER_TEST = 25
 
 
 class Follower(World):
+    replicated = True
+
     def __init__(self, seed: int, seen: Counter[str]) -> None:
         super().__init__(seed, partitions=1)
         self.seen = seen

@@ -62,6 +62,8 @@ class Ledger:
 
 
 class World:
+    replicated = False
+
     def __init__(self, seed: int, partitions: int = 2) -> None:
         self.random = random.Random(seed)
         self.keys = StaticSegmentKeys(seed, self.random.choice((1, 2)))
@@ -122,6 +124,8 @@ class World:
             keys=self.keys,
             entropy=self.random.randbytes,
         )
+        if self.replicated:
+            self.directory.become_replicated()
         self._choose_sealing()
         was_clean = self.directory.was_clean
         opening = self.directory.open_partitions(TOPIC, range(self.partitions), self.config)

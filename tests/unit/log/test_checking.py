@@ -84,6 +84,7 @@ def follow(b: Broker, epochs: Sequence[int], gap: int = 0) -> None:
         batch, end = batch_of(b"x" * 100), b.log.log_end_offset
         patch_offset_and_epoch(batch, end + gap, epoch)
         b.run(b.log.writer.append_replica(batch, end, NOW))
+    b.run(b.log.context.epoch_saver.flush())
     b.settle()
 
 

@@ -53,7 +53,7 @@ def test_a_group_becomes_one_segment_of_latest_records() -> None:
     assert work.map_keys(segments, 0, 5) == (5, 3, 0)
     result = work.rewrite(segments, OUT)
     assert keys_in(files, "/d/out") == [(b"a", 2), (b"c", 3), (b"b", 4)]
-    assert result == (True, len(files.content("/d/out")), 104, 2, 0)
+    assert result == (True, len(files.content("/d/out")), 104, 2, 0, 0)
     work.close()
 
 
@@ -69,7 +69,7 @@ def test_everything_may_go() -> None:
     files, segments = disk(batch(0, b"a"), batch(1, b"a"))
     work = CompactionPass(files, settings())
     work.map_keys(segments, 0, 2)
-    assert work.rewrite(segments[:1], OUT) == (True, 0, -1, 1, 0)
+    assert work.rewrite(segments[:1], OUT) == (True, 0, -1, 1, 0, 0)
     assert files.content("/d/out") == b""
 
 

@@ -65,6 +65,7 @@ class SegmentsOnDisk:
     def __init__(self, root: Path, number: int, config: TopicConfig = CONFIG) -> None:
         self.topic_id = UUID(int=number)
         self.partition = 0
+        self.deleted = False
         self.config = config
         self.directory = root / f"{number}"
         self.directory.mkdir()

@@ -82,6 +82,9 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.recovery_cut(7)
     metrics.watch_compaction({name: partial(float, value) for value, name in enumerate(COMPACTION_TOTALS)})
     metrics.watch_memory(lambda: 1.0, lambda: 2.0)
+    metrics.watch_replication(
+        leaders=lambda: 1, under_replicated=lambda: 2, below_minimum=lambda: 3, lag=lambda: 4
+    )
     metrics.watch_log(lambda: 3.0, lambda: 4.0, lambda: 5.0, lambda: 6.0)
     metrics.watch_unreadable(lambda: 17.0)
     metrics.tls_section("server.tls")
@@ -163,6 +166,15 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_response_memory_bytes": {(): 2},
         "rivven_partitions": {(): 3},
         "rivven_partitions_offline": {(): 4},
+        "rivven_partitions_led": {(): 1},
+        "rivven_partitions_under_replicated": {(): 2},
+        "rivven_partitions_below_minimum": {(): 3},
+        "rivven_replica_lag_records": {(): 4},
+        "rivven_synced_set_joins_total": {(): 0},
+        "rivven_synced_set_leaves_total": {(): 0},
+        "rivven_replicated_bytes_total": {(): 0},
+        "rivven_replica_renewals_total": {(): 0},
+        "rivven_unclean_lost_records_total": {(): 0},
         "rivven_log_bytes": {(): 5},
         "rivven_unreadable_batches": {(): 17},
         "rivven_disk_free_bytes": {(): 6},

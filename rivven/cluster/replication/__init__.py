@@ -1,0 +1,1 @@
+"""Copies of partitions in a cluster: the rules of leaders and followers, and their drivers."""

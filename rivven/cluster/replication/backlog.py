@@ -1,0 +1,53 @@
+"""Gathers work on many partitions into few steps, and repeats a step that fails."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
+from typing import Generic, TypeVar
+
+from rivven.errors import RivvenError
+
+ITEMS_PER_STEP = 500
+"""The controller decides on them in one turn of its loop."""
+RETRY_SECONDS = 0.2
+
+T = TypeVar("T")
+_log = logging.getLogger("rivven.replication")
+
+
+class Backlog(Generic[T]):
+    """Items that wait for `work`, each at most once. What comes during one call goes into the next."""
+
+    def __init__(self, work: Callable[[list[T]], Awaitable[None]]) -> None:
+        self._work = work
+        self._items: dict[T, None] = {}
+        self._filled = asyncio.Event()
+
+    def add(self, item: T) -> None:
+        self._items[item] = None
+        self._filled.set()
+
+    async def run(self) -> None:
+        while True:
+            if not self._items:
+                self._filled.clear()
+                await self._filled.wait()
+            items = list(islice(self._items, ITEMS_PER_STEP))
+            for item in items:
+                del self._items[item]
+            try:
+                await self._work(items)
+            except RivvenError as error:
+                _log.debug("work on %d partitions will be tried again: %s", len(items), error)
+                self._items.update(dict.fromkeys(items))
+                await asyncio.sleep(RETRY_SECONDS)
+            else:
+                await asyncio.sleep(0)
+
+
+def named(items: Sequence[object]) -> str:
+    """A few of many, for a line in the log."""
+    return ", ".join(map(str, items[:3])) + (f" and {len(items) - 3} more" if len(items) > 3 else "")

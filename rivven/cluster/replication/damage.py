@@ -1,0 +1,138 @@
+"""Reports the copies that this node cannot serve, and makes damaged ones anew from their leaders."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from rivven.cluster.links import Membership
+from rivven.cluster.metadata.placement import FailReplicas
+from rivven.cluster.metadata.rows import without
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication import following
+from rivven.cluster.replication.backlog import Backlog, named
+from rivven.cluster.replication.replica import Replica
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.log.epochs import LeaderEpochs
+from rivven.telemetry import Metrics
+
+RETRY_SECONDS = 2.0
+"""The pause before a disk that has refused a directory is asked again."""
+
+_log = logging.getLogger("rivven.replication")
+
+
+class Damage:
+    """Belongs to the event loop. `review` brings a replica's row and role up to date."""
+
+    def __init__(
+        self,
+        replicas: Replicas,
+        metadata: MetadataService,
+        membership: Membership,
+        review: Callable[[Replica], None],
+        metrics: Metrics,
+    ) -> None:
+        self._replicas = replicas
+        self._metadata = metadata
+        self._membership = membership
+        self._review = review
+        self._metrics = metrics
+        self._reported: dict[Replica, int] = {}
+        """By node epoch, because the controller forgets failures when a node registers."""
+        self._reports = Backlog(self._report)
+        self._repairs = Backlog(self._repair)
+
+    def start(self, tasks: Tasks) -> None:
+        tasks.spawn(self._reports.run(), "report damaged copies")
+        tasks.spawn(self._repairs.run(), "make damaged copies anew")
+        tasks.spawn(self._host_again(), "create refused copies")
+
+    def look_at(self, replica: Replica) -> None:
+        if replica.deleted:
+            self._reported.pop(replica, None)
+        elif self._unreported(replica):
+            self._reports.add(replica)
+        elif self._may_renew(replica) or self._has_healed(replica):
+            self._repairs.add(replica)
+
+    def _unreported(self, replica: Replica) -> bool:
+        return not replica.log.online and self._reported.get(replica, 0) < replica.node_epoch
+
+    def _may_renew(self, replica: Replica) -> bool:
+        if replica.log.online or replica.busy or replica.disputed or replica.row is None:
+            return False
+        reported = self._reported.get(replica) == replica.node_epoch
+        renews = following.may_renew(replica.row, self._membership.node_id, reported=reported)
+        return renews and self._replicas.directory.online
+
+    def _has_healed(self, replica: Replica) -> bool:
+        row, damaged = replica.row, self._replicas.directory.damaged
+        if not damaged or row is None or replica.log.key not in damaged:
+            return False
+        # An unclean election makes a copy the only synced one with whatever it has.
+        return replica.online and self._membership.node_id in row.synced and len(row.synced) > 1
+
+    async def _report(self, replicas: list[Replica]) -> None:
+        node_id, epoch = self._membership.node_id, self._membership.epoch
+        if failed := [replica for replica in replicas if not replica.deleted and self._unreported(replica)]:
+            await self._metadata.submit(FailReplicas(node_id, epoch, tuple(each.log.key for each in failed)))
+            for replica in failed:
+                self._reported[replica] = epoch
+                self._review(replica)
+            if last := [each for each in failed if each.row is not None and node_id in each.row.synced]:
+                _log.error(
+                    "%s: the only synced copy is offline. Stop this node and use `rivven log repair`, or"
+                    " accept the loss of an unclean election",
+                    named(last),
+                )
+
+    async def _repair(self, replicas: list[Replica]) -> None:
+        for replica in replicas:
+            try:
+                if self._may_renew(replica):
+                    await self._renew(replica)
+                elif self._has_healed(replica):
+                    await self._replicas.delete_damaged(replica)
+                    _log.info("%s is synced again, and its damaged copy is removed", replica)
+            except RivvenError as error:
+                _log.error("the damaged copy of %s cannot be replaced yet: %s", replica, error)
+                await asyncio.sleep(RETRY_SECONDS)
+            self._review(replica)
+
+    async def _renew(self, replica: Replica) -> None:
+        replica.busy = True
+        try:
+            await self._replicas.renew(replica, 0, LeaderEpochs())
+        finally:
+            replica.busy = False
+        self._reported.pop(replica, None)
+        self._metrics.replica_renewals.value += 1
+        _log.warning("%s is copied anew; %s.damaged is kept until it is synced", replica, replica.log.path)
+
+    async def _host_again(self) -> None:
+        """Let the other copies go on without those that the disk refuses to create."""
+        replicas, node_id = self._replicas, self._membership.node_id
+        while True:
+            await asyncio.sleep(RETRY_SECONDS)
+            if not replicas.unhosted:
+                continue
+            if replicas.directory.online:
+                await replicas.sync_with(self._metadata.image, replicas.unhosted)
+            image = self._metadata.image
+            missing = tuple(
+                (topic_id, index)
+                for topic_id in replicas.unhosted
+                if (topic := image.topics_by_id.get(topic_id))
+                for index, row in enumerate(topic.rows)
+                if node_id in row.synced
+                and without(row.in_sync(image.nodes.alive), (node_id,))
+                and replicas.partition(topic.name, index) is None
+            )
+            if missing:
+                with suppress(RivvenError):
+                    await self._metadata.submit(FailReplicas(node_id, self._membership.epoch, missing))

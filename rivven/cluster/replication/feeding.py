@@ -1,0 +1,164 @@
+"""Reads a leader's log for one follower and one partition: batches, or the word to cut or to begin anew."""
+
+from __future__ import annotations
+
+from rivven.cluster.replication.leading import Leadership, misses_tombstones
+from rivven.cluster.replication.messages import Diverged, Part, Position, Restart
+from rivven.cluster.replication.replica import Replica
+from rivven.errors import StorageFailed
+from rivven.log.files import Buffer
+from rivven.log.reading import ReadResult
+from rivven.log.segment import RELATIVE_OFFSET_MAX
+from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
+
+READ_BYTES = 1 << 20
+SHARED_BYTES_MAX = 16 << 20
+"""Memory for what one follower has read and another is about to."""
+
+
+class SharedReads:
+    """Gives all followers the buffer that was read for the first. Only uncommitted batches are shared, which
+    no compaction changes."""
+
+    def __init__(self) -> None:
+        self._reads: dict[tuple[Leadership, int], tuple[ReadResult, int]] = {}
+        self._bytes = 0
+
+    def clear(self) -> None:
+        self._reads.clear()
+        self._bytes = 0
+
+    def read(self, replica: Replica, leadership: Leadership, offset: int) -> ReadResult | None:
+        """Written batches from `offset` on, None if the disk has to be waited for. Raises RivvenError."""
+        log, fresh = replica.log, offset >= replica.high_watermark
+        result: ReadResult | None
+        if fresh and (shared := self._reads.pop((leadership, offset), None)):
+            result, takers = shared
+            self._bytes -= result.size
+        else:
+            result = log.reader.read(offset, READ_BYTES, log.written_end, at_least_one=True)
+            takers = len(leadership.counted) - 1
+        if fresh and takers > 1 and result and result.size and self._bytes < SHARED_BYTES_MAX:
+            self._reads[leadership, offset] = result, takers - 1
+            self._bytes += result.size
+        return result
+
+
+class Feed:
+    """A follower's accepted position, and what it has been told since."""
+
+    __slots__ = ("_cold", "diverged", "hungry", "leadership", "node", "position", "replica", "told")
+
+    def __init__(
+        self,
+        node: int,
+        replica: Replica,
+        leadership: Leadership,
+        position: Position,
+        diverged: Diverged | None,
+    ) -> None:
+        self.node = node
+        self.replica = replica
+        self.leadership = leadership
+        self.position = position
+        self.diverged = diverged
+        self.hungry = True
+        """It has not got batches for this position, and none are being read from the disk."""
+        self.told = position.high_watermark, position.log_start
+        self._cold: tuple[tuple[int, int], ReadResult] | None = None
+
+    @property
+    def valid(self) -> bool:
+        return self.replica.leadership is self.leadership and self.node in self.leadership.followers
+
+    @property
+    def due(self) -> bool:
+        """Whether there is something to send at once."""
+        behind = self.position.end < self.replica.log.written_end
+        return self.hungry and (behind or self.diverged is not None or self._restarts)
+
+    @property
+    def stale(self) -> bool:
+        """Whether its high watermark or log start is behind, which can wait a moment."""
+        return self.told[0] < self.replica.high_watermark or self.told[1] < self.replica.log.log_start_offset
+
+    @property
+    def _restarts(self) -> bool:
+        return self.leadership.must_restart(self.node, self.replica.log, self.position)
+
+    def news(self) -> Part:
+        position = self.position
+        self.told = self.replica.high_watermark, self.replica.log.log_start_offset
+        return Part(
+            position.partition, position.leader_epoch, position.end, *self.told, diverged=self.diverged
+        )
+
+    def _wanted(self) -> tuple[int, int]:
+        """Where to read, and the state of compaction that the bytes must have."""
+        log = self.replica.log
+        return log.log_start_offset if self._restarts else self.position.end, log.tombstones_end
+
+    async def read_cold(self) -> None:
+        """Read what `take` could not. Raises RivvenError."""
+        log, wanted = self.replica.log, self._wanted()
+        end = log.written_end
+        result = await log.reader.read_cold(wanted[0], READ_BYTES, end, at_least_one=True)
+        self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
+
+    def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:
+        """The answer to the position, None if `read_cold` is needed first. Raises RivvenError."""
+        if self.diverged is not None:
+            return self.news(), []
+        log, position, wanted = self.replica.log, self.position, self._wanted()
+        cold, self._cold = self._cold, None
+        result = (
+            cold[1] if cold and cold[0] == wanted else reads.read(self.replica, self.leadership, wanted[0])
+        )
+        if result is None:
+            return None
+        first = result.first_offset if result.size or result.first_offset > wanted[0] else log.written_end
+        part, epochs = self.news(), log.usable().epochs
+        begin = min(wanted[0], first)  # the log start may lie inside a batch
+        if self._restarts and (begin != position.end or misses_tombstones(log, position)):
+            part.restart = Restart(begin, epochs.between(0, begin), log.tombstones_end)
+            return part, []
+        if begin < position.end:  # its end is inside a batch, which only a repair can cause
+            part.diverged = Diverged(position.last_epoch, begin)
+            return part, []
+        far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
+        if first > position.end and (far or not result.size or first >= self.replica.high_watermark):
+            result = self._end_of_gap(min(first, position.end + RELATIVE_OFFSET_MAX))
+        buffers, part.size, end = list(result.buffers), result.size, result.next_offset
+        while part.size < max_bytes and end < log.written_end:
+            more = reads.read(self.replica, self.leadership, end)
+            if more is None or not more.size or more.first_offset != end:
+                break
+            buffers += more.buffers
+            part.size, end = part.size + more.size, more.next_offset
+        if position.got_damage:
+            self._check(buffers)
+        if end == log.written_end:
+            self.leadership.sent_all(self.node, now)
+        part.epochs = tuple(epochs.between(position.end, end))
+        return part, buffers
+
+    def _end_of_gap(self, end: int) -> ReadResult:
+        """An empty batch, as compaction leaves them. It lets the follower's log end behind a gap."""
+        epoch = self.replica.log.epoch_for_offset(end - 1)
+        batch = seal_batch(BatchHeader(end - 1, 0, epoch, 2, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
+        return ReadResult([batch], len(batch), end - 1, end)
+
+    def _check(self, buffers: list[Buffer]) -> None:
+        """Plain batches are not checked when they are read, so a follower may be the first to see damage."""
+        log, batches, end = self.replica.log, b"".join(buffers), self.position.end
+        try:
+            for at, header in iterate_batches(batches):
+                fits = header.base_offset >= end and header.leader_epoch == log.epoch_for_offset(
+                    header.last_offset
+                )
+                if not fits or not crc_matches(batches, at, header):
+                    raise CorruptBatch("its checksum, offset or leader epoch is wrong")
+                end = header.last_offset + 1
+        except CorruptBatch as error:
+            log.take_offline(f"{log.path}, the batch at offset {end}: {error}")
+            raise StorageFailed("the log of this partition is offline") from error

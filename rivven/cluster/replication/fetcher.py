@@ -1,0 +1,272 @@
+"""Follows one leader for all partitions that it leads: fetch, append, one commit round, and fetch again.
+
+The next fetch is the acknowledgement. Slow work on one log runs beside this cycle and delays no other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+
+from rivven.clock import Clock
+from rivven.cluster.links import Call, Links
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication import following, mending
+from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_answer, encode
+from rivven.cluster.replication.replica import Replica
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode, RivvenError
+from rivven.log.retention import delete_records_before
+from rivven.telemetry import Metrics
+
+CALL_SECONDS = 30.0
+RETRY_SECONDS = 0.1
+PAUSE_SECONDS = 1.0
+"""A partition whose log has refused something is left alone for this time."""
+COMPLAIN_AFTER_SECONDS = 10.0
+"""A leader that is gone is replaced sooner, and needs no line here."""
+POSITIONS_PER_FETCH = 512
+APPENDS_PER_TURN = 32
+
+_log = logging.getLogger("rivven.replication")
+
+
+@dataclass(frozen=True, slots=True)
+class FollowerContext:
+    """What the fetchers of a node share. `review` gives a replica its role when it is no longer busy."""
+
+    replicas: Replicas
+    links: Links
+    clock: Clock
+    tasks: Tasks
+    metrics: Metrics
+    review: Callable[[Replica], None]
+    sessions: Iterator[int]
+    mending: asyncio.Semaphore
+
+
+class _Followed:
+    """One replica in one leader epoch."""
+
+    __slots__ = ("end", "epoch", "got_damage", "newest_shared", "paused", "replica", "trimming")
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.epoch = self.newest_shared = replica.leader_epoch
+        self.end = 0
+        """Where the log ends unless a write fails."""
+        self.got_damage = self.paused = self.trimming = False
+
+    def position(self) -> Position:
+        replica, log = self.replica, self.replica.log
+        end, epoch, start = log.log_end_offset, log.leader_epoch, log.log_start_offset
+        if log.loaded is not None:  # an idle log is not opened for this
+            epoch, start = log.loaded.epochs.epoch_for(end - 1), log.loaded.saved_start
+        epoch = min(epoch, self.newest_shared)
+        return Position(
+            replica.key,
+            self.epoch,
+            end,
+            epoch,
+            replica.high_watermark,
+            start,
+            log.tombstones_end,
+            self.got_damage,
+        )
+
+
+class Fetcher:
+    """Belongs to the event loop, and to one registration of this node. It runs while it has partitions."""
+
+    def __init__(self, context: FollowerContext, leader: int, node_epoch: int) -> None:
+        self._context = context
+        self._leader = leader
+        self.node_epoch = node_epoch
+        self._followed: dict[bytes, _Followed] = {}
+        self._changed: dict[bytes, None] = {}
+        """The leader has not been told of these. Those that are no longer followed are named as dropped."""
+        self._storing: set[bytes] = set()
+        self._stored = asyncio.Event()
+        self._parked: Hurry | None = None
+        self._running = False
+
+    def add(self, replica: Replica) -> None:
+        followed = self._followed[replica.key] = _Followed(replica)
+        self._report(followed)
+        if not self._running:
+            self._running = True
+            self._context.tasks.spawn(self._run(), f"follow node {self._leader}")
+
+    def remove(self, replica: Replica) -> None:
+        del self._followed[replica.key]
+        self._changed[replica.key] = None
+        self._end_storing(replica.key)
+
+    def progressed(self, replica: Replica) -> None:
+        if replica.key in self._storing and following.may_report(replica.log):
+            followed = self._followed[replica.key]
+            self._end_storing(replica.key)
+            if replica.log.log_end_offset < followed.end:
+                self._pause(followed, "its disk refused the write")
+            else:
+                self._report(followed)
+
+    def _end_storing(self, key: bytes) -> None:
+        self._storing.discard(key)
+        if not self._storing:
+            self._stored.set()
+
+    def _is_current(self, followed: _Followed) -> bool:
+        return self._followed.get(followed.replica.key) is followed
+
+    def _report(self, followed: _Followed) -> None:
+        """Name the position in the next fetch, once the disk has it."""
+        if not self._is_current(followed):
+            self._context.review(followed.replica)
+        elif not following.may_report(followed.replica.log):
+            self._storing.add(followed.replica.key)
+            self._stored.clear()
+        else:
+            self._changed[followed.replica.key] = None
+            if self._parked is not None:
+                self._context.links.cast(self._leader, Call.FETCH, encode(self._parked))
+                self._parked = None
+
+    # -- the cycle -------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        context = self._context
+        session = sequence = 0
+        heard_at, complained = context.clock.monotonic(), False
+        try:
+            while self._followed:
+                if sequence == 0:
+                    session, self._changed = next(context.sessions), dict.fromkeys(self._followed)
+                try:
+                    await self._take(await self._fetch(session, sequence))
+                except RivvenError as error:
+                    sequence = 0
+                    if not complained and context.clock.monotonic() - heard_at >= COMPLAIN_AFTER_SECONDS:
+                        complained, count = True, len(self._followed)
+                        _log.warning("cannot copy %d partitions from node %d: %s", count, self._leader, error)
+                    await asyncio.sleep(RETRY_SECONDS)
+                    continue
+                if complained:
+                    _log.info("copying from node %d again", self._leader)
+                sequence, heard_at, complained = sequence + 1, context.clock.monotonic(), False
+                if self._storing:
+                    await self._stored.wait()
+        finally:
+            self._running = False
+
+    async def _fetch(self, session: int, sequence: int) -> memoryview:
+        positions, dropped = [], []
+        # A session begins with an empty fetch, so that trying a leader that is down costs little.
+        for key in list(islice(self._changed, POSITIONS_PER_FETCH if sequence else 0)):
+            del self._changed[key]
+            followed = self._followed.get(key)
+            if followed is None or followed.paused or not followed.replica.online:
+                dropped.append(key)
+            elif following.may_report(followed.replica.log):
+                positions.append(followed.position())
+            else:
+                self._report(followed)
+        fetch = Fetch(self.node_epoch, session, sequence, positions, dropped, may_wait=not self._changed)
+        self._parked = Hurry(session, sequence) if fetch.may_wait else None
+        try:
+            return await self._context.links.call(self._leader, Call.FETCH, [encode(fetch)], CALL_SECONDS)
+        finally:
+            self._parked = None
+
+    async def _take(self, answer: memoryview) -> None:
+        context, appends = self._context, 0
+        for part, batches in decode_answer(answer):
+            followed = self._followed.get(part.partition)
+            if followed is None or followed.epoch != part.leader_epoch or followed.paused:
+                continue
+            replica, log = followed.replica, followed.replica.log
+            if not replica.online or part.offset != log.log_end_offset:
+                self._report(followed)
+            elif part.diverged is not None or part.restart is not None:
+                replica.busy = followed.paused = True
+                context.tasks.spawn(self._mend(followed, part), f"mend {replica}")
+            else:
+                replica.commit(following.learnt_high_watermark(log, part.high_watermark))
+                start = min(part.log_start, replica.high_watermark)
+                saved = log.log_start_offset if log.loaded is None else log.loaded.saved_start
+                if start > saved and not followed.trimming:
+                    followed.trimming = True
+                    trim = partial(delete_records_before, log, start)
+                    context.tasks.spawn(self._trim(followed, trim), f"trim {replica}")
+                if part.size:
+                    await self._append(followed, part, batches)
+                    if (appends := appends + 1) % APPENDS_PER_TURN == 0:
+                        await asyncio.sleep(0)
+
+    async def _append(self, followed: _Followed, part: Part, batches: memoryview) -> None:
+        context, replica = self._context, followed.replica
+        internal = context.replicas.is_internal(replica.topic_name)
+        replica.busy, followed.newest_shared = True, followed.epoch
+        try:
+            followed.end = await replica.log.writer.append_replica(
+                batches, part.offset, context.clock.now_ms(), part.epochs, internal=internal
+            )
+        except RivvenError as error:
+            replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
+            self._pause(followed, error.message)
+            return
+        replica.busy = followed.got_damage = False
+        if replica.log.log_end_offset < followed.end:
+            self._pause(followed, "its disk refused the write")
+        else:
+            context.metrics.replicated_bytes.value += part.size
+            self._report(followed)
+
+    # -- beside the cycle ------------------------------------------------------------------------------------
+
+    async def _mend(self, followed: _Followed, part: Part) -> None:
+        context, replica = self._context, followed.replica
+        try:
+            async with context.mending:
+                if self._is_current(followed) and part.diverged is not None:
+                    await mending.cut_back(context.replicas, replica, part.diverged, context.metrics)
+                    followed.newest_shared = part.diverged.epoch
+                elif self._is_current(followed) and part.restart is not None:
+                    followed.newest_shared = followed.epoch
+                    await mending.restart(context.replicas, replica, part.restart, context.metrics)
+        except RivvenError as error:
+            replica.busy = False
+            self._pause(followed, error.message)
+        else:
+            replica.busy = False
+            self._resume(followed)
+
+    async def _trim(self, followed: _Followed, trim: Callable[[], Awaitable[int]]) -> None:
+        try:
+            await trim()
+        except RivvenError as error:
+            _log.debug("%s: the log start is not moved yet: %s", followed.replica, error)
+            await asyncio.sleep(PAUSE_SECONDS)
+        followed.trimming = False
+        if not followed.paused:
+            self._report(followed)
+
+    def _pause(self, followed: _Followed, reason: str) -> None:
+        replica = followed.replica
+        followed.paused = True
+        if replica.online:
+            replica.log.context.log_error(f"{replica} cannot be copied from node {self._leader}: {reason}")
+        self._context.tasks.spawn(self._resume_later(followed), f"pause {replica}")
+
+    async def _resume_later(self, followed: _Followed) -> None:
+        self._context.review(followed.replica)
+        await asyncio.sleep(PAUSE_SECONDS)
+        self._resume(followed)
+
+    def _resume(self, followed: _Followed) -> None:
+        followed.paused, followed.end = False, 0
+        self._report(followed)

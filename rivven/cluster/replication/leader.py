@@ -1,0 +1,283 @@
+"""Drives the partitions that this node leads: answers their followers, and asks for changes of synced sets.
+
+Its work grows with the partitions that change. An idle partition is neither looked at nor opened.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+from rivven.cluster.links import Buffers, Peer
+from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.replication.feeding import READ_BYTES, Feed, SharedReads
+from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_request, encode_parts
+from rivven.cluster.replication.replica import Replica
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.errors import ErrorCode, RivvenError
+from rivven.log.files import Buffer
+
+TICK_SECONDS = 0.1
+"""A high watermark travels with the next batches, or by itself after this time."""
+TICKS_PER_CHECK = 5
+PARK_SECONDS = 2.0
+SESSION_SECONDS = 60.0
+"""A session without a fetch is forgotten after this time."""
+ANSWER_BYTES = 4 << 20
+"""An answer ends with the read that reaches this size."""
+READS_PER_ANSWER = 128
+PARTS_PER_ANSWER = 1024
+COLD_READS_MAX = 4
+"""Reads from the disk that one session has under way or unsent."""
+
+_log = logging.getLogger("rivven.replication")
+
+
+class _Session:
+    def __init__(self, node: int, fetch: Fetch) -> None:
+        self.node = node
+        self.name = fetch.node_epoch, fetch.session
+        self.sequence = -1
+        self.heard_at = 0.0
+        self.positions: dict[bytes, Position] = {}
+        """Those for a leader epoch that this node may not know of yet."""
+        self.feeds: dict[bytes, Feed] = {}
+        self.due: dict[Feed, None] = {}
+        """In order of arrival. A partition that was served comes back at the end, which is fair."""
+        self.stale: dict[Feed, None] = {}
+        self.cold: dict[Feed, None] = {}
+        self.reading: set[Feed] = set()
+        self.hurried = False
+        self.parked: asyncio.Future[None] | None = None
+
+    def wake(self) -> None:
+        if self.parked is not None and not self.parked.done():
+            self.parked.set_result(None)
+
+    def hurry(self) -> None:
+        self.hurried = True
+        self.wake()
+
+    def offer(self, feed: Feed) -> None:
+        if self.feeds.get(feed.position.partition) is feed:
+            feed.hungry = True
+            self.due[feed] = None
+            self.wake()
+
+    def drop(self, key: bytes) -> None:
+        self.positions.pop(key, None)
+        if (feed := self.feeds.pop(key, None)) is not None:
+            self.due.pop(feed, None)
+            self.stale.pop(feed, None)
+            self.cold.pop(feed, None)
+            self.reading.discard(feed)
+
+
+class Leader:
+    """Belongs to the event loop. `ask` is called for a replica whose leadership has a new request."""
+
+    def __init__(
+        self,
+        nodes: Callable[[], Mapping[int, Node]],
+        ask: Callable[[Replica], None],
+        lag_seconds: float,
+        tasks: Tasks,
+    ) -> None:
+        self._nodes = nodes
+        self._ask = ask
+        self._lag_seconds = lag_seconds
+        self._tasks = tasks
+        self.replicas: dict[bytes, Replica] = {}
+        self._sessions: dict[int, _Session] = {}
+        self._watched: dict[Replica, None] = {}
+        self._failed: list[tuple[_Session, Feed]] = []
+        self._reads = SharedReads()
+        self._now = 0.0
+        """It counts ticks, so that followers are not blamed for a time in which this process stood still."""
+
+    # -- partitions ------------------------------------------------------------------------------------------
+
+    def add(self, replica: Replica) -> None:
+        """The replica has begun to lead, or has a new row."""
+        self.replicas[replica.key] = replica
+        replica.log.written_listener = partial(self._written, replica)
+        self._watched[replica] = None
+        for session in self._sessions.values():
+            if (position := session.positions.pop(replica.key, None)) is not None:
+                self._take_position(session, position)
+        self._decide(replica)
+
+    def remove(self, replica: Replica) -> None:
+        del self.replicas[replica.key]
+        for session in self._sessions.values():
+            if replica.key in session.feeds:
+                session.drop(replica.key)
+
+    def progressed(self, replica: Replica) -> None:
+        """Move the high watermark, and note who has to be told."""
+        if (leadership := replica.leadership) is None:
+            return
+        replica.commit(leadership.committed_end(replica.log))
+        for node in leadership.followers:
+            if (
+                (session := self._sessions.get(node))
+                and (feed := session.feeds.get(replica.key))
+                and feed.stale
+            ):
+                session.stale[feed] = None
+
+    def _written(self, replica: Replica) -> None:
+        self._watched[replica] = None
+        for node in replica.leadership.followers if replica.leadership else ():
+            if (
+                (session := self._sessions.get(node))
+                and (feed := session.feeds.get(replica.key))
+                and feed.hungry
+            ):
+                session.due[feed] = None
+                session.wake()
+
+    def _decide(self, replica: Replica) -> None:
+        if replica.leadership is not None and replica.leadership.ask(replica.high_watermark, self._nodes()):
+            self._ask(replica)
+        self.progressed(replica)
+
+    # -- fetches ---------------------------------------------------------------------------------------------
+
+    def handle(self, peer: Peer, request: memoryview) -> Awaitable[Buffers] | None:
+        """The handler of the call FETCH."""
+        fetch, session = decode_request(request), self._sessions.get(peer.node_id)
+        if isinstance(fetch, Hurry):
+            if session is not None and (session.name[1], session.sequence) == (fetch.session, fetch.sequence):
+                session.hurry()
+            return None
+        name = fetch.node_epoch, fetch.session
+        if fetch.sequence == 0 and (session is None or name > session.name):
+            if session is not None:
+                session.hurry()
+            session = self._sessions[peer.node_id] = _Session(peer.node_id, fetch)
+        if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
+            raise RivvenError("the leader does not know this session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+        session.sequence, session.heard_at, session.hurried = fetch.sequence, self._now, not fetch.may_wait
+        for key in fetch.dropped:
+            session.drop(key)
+        for position in fetch.positions:
+            session.drop(position.partition)
+            self._take_position(session, position)
+        return self._answer(session)
+
+    def _take_position(self, session: _Session, position: Position) -> None:
+        key, node, node_epoch = position.partition, session.node, session.name[0]
+        replica = self.replicas.get(key)
+        leadership = None if replica is None else replica.leadership
+        if replica is None or leadership is None or not leadership.accepts(node, node_epoch, position):
+            session.positions[key] = position
+            return
+        try:
+            diverged = leadership.heard(node, node_epoch, replica.log, position)
+        except RivvenError:  # the log cannot be opened, and has said why
+            session.positions[key] = position
+            asyncio.get_running_loop().call_later(PARK_SECONDS, self._add_again, replica)
+            return
+        feed = session.feeds[key] = Feed(node, replica, leadership, position, diverged)
+        if feed.due:
+            session.offer(feed)
+        self._watched[replica] = None
+        self._decide(replica)
+
+    def _add_again(self, replica: Replica) -> None:
+        if replica.leads:
+            self.add(replica)
+
+    async def _answer(self, session: _Session) -> Buffers:
+        parts: list[Part] = []
+        buffers: list[Buffer] = []
+        while True:
+            if session.due or session.cold:
+                self._collect(session, parts, buffers)
+            if parts or session.hurried or session.due:
+                break
+            session.parked = asyncio.get_running_loop().create_future()
+            await session.parked
+        while session.stale and len(parts) < PARTS_PER_ANSWER:
+            feed = next(iter(session.stale))
+            del session.stale[feed]
+            if feed.valid and feed.stale and feed.hungry and not feed.due:
+                parts.append(feed.news())
+        return [encode_parts(parts), *buffers]
+
+    def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer]) -> None:
+        room = ANSWER_BYTES
+        for _ in range(READS_PER_ANSWER):
+            if not session.due or room <= 0:
+                break
+            share = max(READ_BYTES // 2, room // len(session.due))
+            feed = next(iter(session.due))
+            del session.due[feed]
+            session.reading.discard(feed)
+            if not (feed.valid and feed.due):
+                continue
+            feed.hungry = False
+            try:
+                taken = feed.take(self._reads, share, self._now)
+            except RivvenError as error:
+                self._postpone(session, feed, error)
+                continue
+            if taken is None:
+                session.cold[feed] = None
+            else:
+                parts.append(taken[0])
+                buffers += taken[1]
+                room -= taken[0].size
+        while session.cold and len(session.reading) < COLD_READS_MAX:
+            feed = next(iter(session.cold))
+            del session.cold[feed]
+            session.reading.add(feed)
+            self._tasks.spawn(self._read_cold(session, feed), "read for a follower")
+
+    async def _read_cold(self, session: _Session, feed: Feed) -> None:
+        """A follower that is far behind in one partition does not delay the acknowledgements of others."""
+        try:
+            await feed.read_cold()
+        except RivvenError as error:
+            session.reading.discard(feed)
+            self._postpone(session, feed, error)
+        else:
+            session.offer(feed)
+        session.wake()
+
+    def _postpone(self, session: _Session, feed: Feed, error: RivvenError) -> None:
+        _log.debug("%s cannot be read for node %d: %s", feed.replica, session.node, error)
+        self._failed.append((session, feed))
+
+    # -- time ------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Keep the time for all sessions and partitions, so that a fetch needs no timer of its own."""
+        while True:
+            for _ in range(TICKS_PER_CHECK):
+                await asyncio.sleep(TICK_SECONDS)
+                self._now += TICK_SECONDS
+                self._reads.clear()
+                for session in list(self._sessions.values()):
+                    if session.stale or self._now - session.heard_at >= PARK_SECONDS:
+                        session.hurry()
+                    if self._now - session.heard_at >= SESSION_SECONDS:
+                        del self._sessions[session.node]
+            while self._failed:
+                session, feed = self._failed.pop()
+                session.offer(feed)
+            watched, self._watched = self._watched, {}
+            async for replica in pausing(watched, 256):
+                self._check(replica)
+
+    def _check(self, replica: Replica) -> None:
+        if (leadership := replica.leadership) is not None:
+            again = leadership.check(self._now, replica.log.written_end, self._lag_seconds)
+            replica.log.copied_end = leadership.copied_end(self._now - self._lag_seconds)
+            if again or replica.log.copied_end is not None:
+                self._watched[replica] = None
+            self._decide(replica)

@@ -1,0 +1,168 @@
+"""The rules of a leader: whom it waits for, what is committed, and who should join or leave. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.metadata.placement import PartitionId, SyncedChange
+from rivven.cluster.metadata.rows import Row
+from rivven.cluster.replication.following import LogView
+from rivven.cluster.replication.messages import Diverged, Position
+
+AWAIT_EVERY_SECONDS = 5.0
+"""How often producers may be held up for a follower that is about to catch up."""
+
+
+class Progress(Struct, gc=False):
+    """What a leader knows of a follower. Without a position in this leader epoch, `end` is -1."""
+
+    node_epoch: int = 0
+    end: int = -1
+    log_start: int = -1
+    target: int = -1
+    """The leader's end at the time `since`. A follower that takes too long to get there is lagging."""
+    since: float = 0.0
+    lagging: bool = False
+    moved: bool = False
+    moved_at: float = -1e9
+    awaited: bool = False
+    await_from: float = 0.0
+
+
+def divergence(log: LogView, position: Position) -> Diverged | None:
+    """None if the follower's log is a beginning of this one."""
+    if position.end == 0:
+        return None
+    epoch, end = log.epoch_end_offset(min(position.last_epoch, log.leader_epoch))
+    return None if epoch == position.last_epoch and position.end <= end else Diverged(epoch, end)
+
+
+def misses_tombstones(log: LogView, position: Position) -> bool:
+    """Whether the follower may have a value whose tombstone it will never get. One that began with an empty
+    log after the last tombstone was dropped has none, and shows that by having the leader's mark."""
+    own, theirs = log.tombstones_end, position.tombstones_end
+    return own != theirs and position.end < max(own, theirs)
+
+
+class Leadership:
+    """One partition in one leader epoch."""
+
+    __slots__ = ("asked", "counted", "epoch_start", "floor", "followers", "partition", "row")
+
+    def __init__(self, partition: PartitionId, row: Row, min_insync: int, log_end: int) -> None:
+        self.partition = partition
+        self.epoch_start = log_end
+        self.followers: dict[int, Progress] = {}
+        self.asked: SyncedChange | None = None
+        """It is repeated unchanged until the row is newer, because any copy of it may still take effect."""
+        self.update(row, min_insync)
+
+    def update(self, row: Row, min_insync: int) -> None:
+        """Take the newest row of this leader epoch."""
+        self.row = row
+        self.floor = row.floor(min_insync)
+        self.followers = {
+            node: self.followers.get(node) or Progress() for node in row.replicas if node != row.leader
+        }
+        if self.asked is not None and self.asked.partition_epoch < row.partition_epoch:
+            self.asked = None
+        self.counted = self.electable()
+
+    def electable(self) -> tuple[int, ...]:
+        """The nodes that are in the synced set, or may be by now."""
+        joining = () if self.asked is None else tuple(node for node, _ in self.asked.joining)
+        return self.row.synced + joining
+
+    def accepts(self, node: int, node_epoch: int, position: Position) -> bool:
+        """Whether a position is meant for this leadership, and is not from an earlier start of its node."""
+        known = self.followers.get(node)
+        return (
+            known is not None
+            and position.leader_epoch == self.row.leader_epoch
+            and node_epoch >= known.node_epoch
+        )
+
+    def must_restart(self, node: int, log: LogView, position: Position) -> bool:
+        """Whether a follower needs what this log no longer has."""
+        if position.end < log.log_start_offset:
+            return True
+        return misses_tombstones(log, position) and node not in self.counted
+
+    def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
+        """Take an accepted position. A follower that must cut or begin anew has nothing that counts."""
+        diverged = divergence(log, position)
+        follower = self.followers[node]
+        end = -1 if diverged or self.must_restart(node, log, position) else position.end
+        follower.moved = follower.moved or end != follower.end
+        follower.node_epoch, follower.end, follower.log_start = node_epoch, end, position.log_start
+        follower.awaited = False
+        if end >= follower.target:
+            follower.lagging = False
+        return diverged
+
+    def sent_all(self, node: int, now: float) -> None:
+        """Hold the high watermark until this follower answers or the next `check`. Under steady load, one
+        outside the synced set would otherwise always be one answer behind it, and never join."""
+        follower = self.followers[node]
+        if node not in self.counted and now >= follower.await_from:
+            follower.awaited, follower.await_from = True, now + AWAIT_EVERY_SECONDS
+
+    def may_commit(self) -> bool:
+        return len(self.row.synced) >= self.floor
+
+    def committed_end(self, log: LogView) -> int:
+        """The high watermark may rise to this offset."""
+        end = log.acknowledgeable_end if self.may_commit() else -1
+        for node, follower in self.followers.items():
+            if follower.end < end and (node in self.counted or follower.awaited):
+                end = follower.end
+        return end
+
+    def check(self, now: float, written_end: int, lag_seconds: float) -> bool:
+        """Find lagging followers. Returns False if only a write or a position can change the result."""
+        again = False
+        for follower in self.followers.values():
+            follower.awaited = False
+            if follower.moved:
+                follower.moved, follower.moved_at = False, now
+            if follower.end >= follower.target:
+                follower.target, follower.since = written_end, now
+            elif now - follower.since >= lag_seconds:
+                follower.lagging = True
+            again = again or (follower.end < written_end and not follower.lagging)
+        return again
+
+    def copied_end(self, since: float) -> int | None:
+        """The lowest end of the followers that are catching up, and have come further since that time."""
+        ends = [
+            follower.end
+            for node, follower in self.followers.items()
+            if node not in self.counted and follower.moved_at >= since
+        ]
+        return min(ends, default=None)
+
+    def has_caught_up(self, follower: Progress, high_watermark: int) -> bool:
+        """An earlier leader may have committed anything below the start of this epoch."""
+        return follower.end >= max(high_watermark, self.epoch_start)
+
+    def ask(self, high_watermark: int, nodes: Mapping[int, Node]) -> bool:
+        """Decide on a change of the synced set. Returns whether there is a new one in `asked`."""
+        if self.asked is not None:
+            return False
+        synced, joining, leaving = self.row.synced, [], []
+        for node, follower in self.followers.items():
+            if follower.lagging:
+                if node in synced:
+                    leaving.append(node)
+            elif node not in synced and self.has_caught_up(follower, high_watermark):
+                known = nodes.get(node)
+                if known is not None and known.alive and known.epoch == follower.node_epoch:
+                    joining.append((node, follower.node_epoch))
+        if not joining and not (leaving and len(synced) > self.floor):
+            return False
+        self.asked = SyncedChange(self.partition, self.row.partition_epoch, tuple(joining), tuple(leaving))
+        self.counted = self.electable()
+        return True

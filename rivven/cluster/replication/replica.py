@@ -1,0 +1,194 @@
+"""This node's copy of a partition in a cluster, as the API layer sees it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Protocol
+from uuid import UUID
+
+from rivven.cluster.partition import Partition
+from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.waiting import Committed, CommitWaiters
+from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
+from rivven.log.partition_log import PartitionLog
+from rivven.log.store import LogStore
+from rivven.log.writer import Appended
+from rivven.records.batch import BatchHeader
+
+LOG_START_POLL_SECONDS = 0.05
+
+
+class Keeper(Protocol):
+    """What gives a replica its role (`service.Replication`)."""
+
+    @property
+    def alive(self) -> Collection[int]: ...
+
+    def holds_lease(self, replica: Replica) -> bool:
+        """Whether the controller cannot have given up on this leader."""
+        ...
+
+    def progressed(self, replica: Replica) -> None:
+        """The log's stored end, its start or its state has changed."""
+        ...
+
+
+class Replica(Partition):
+    """It has no role until a keeper gives it one."""
+
+    __slots__ = (
+        "_store_waiters",
+        "busy",
+        "disputed",
+        "epoch_start",
+        "keeper",
+        "key",
+        "leadership",
+        "leads",
+        "node_epoch",
+        "row",
+    )
+
+    def __init__(self, topic_name: str, topic_id: UUID, index: int, log: PartitionLog) -> None:
+        super().__init__(topic_name, topic_id, index, log)
+        self.key = topic_id.bytes + index.to_bytes(4)
+        self.leads = False
+        self.row = None
+        self.epoch_start = 0
+        self.leadership: Leadership | None = None
+        self.keeper: Keeper | None = None
+        self.node_epoch = 0
+        """The registration of this node in which it got its role."""
+        self.busy = False
+        """Its log is being changed as a follower's, so it takes no new role yet."""
+        self.disputed = False
+        """It is offline because it may hold committed records that the cluster has lost. It is kept."""
+        self._store_waiters: CommitWaiters | None = None
+
+    def __str__(self) -> str:
+        return f"{self.topic_name}-{self.index}"
+
+    def attach(self, log: PartitionLog) -> None:
+        super().attach(log)
+        self.high_watermark = max(log.log_start_offset, min(log.saved_high_watermark, log.log_end_offset))
+
+    @property
+    def leader_epoch(self) -> int:
+        return self.log.leader_epoch if self.row is None else self.row.leader_epoch
+
+    # -- roles -----------------------------------------------------------------------------------------------
+
+    def lead(self, leadership: Leadership) -> None:
+        """Touches no file, so that thousands of partitions change their leader at once."""
+        self.leadership, self.leads, self.epoch_start = leadership, True, leadership.epoch_start
+        self.log.leading_epoch = leadership.row.leader_epoch
+        self._wake_fetches()
+
+    def resign(self) -> None:
+        """End the role. What was appended and is not committed may or may not survive."""
+        self.leadership, self.leads = None, False
+        self.log.leading_epoch, self.log.copied_end, self.log.written_listener = -1, None, None
+        for waiters in (self._store_waiters, self._commit_waiters):
+            if waiters:
+                waiters.fail(NotLeaderOrFollower())
+        self._wake_fetches()
+
+    def retire(self) -> None:
+        self.resign()
+        super().retire()
+
+    def dispute(self, reason: str) -> None:
+        self.disputed = True
+        self.log.take_offline(
+            f"{reason}. This copy is kept. To give it up, stop the node and move {self.log.path} away"
+        )
+
+    # -- for clients -----------------------------------------------------------------------------------------
+
+    def check_online(self) -> None:
+        if self.deleted:  # it may have moved to another node
+            raise NotLeaderOrFollower
+        self.log.usable()
+
+    def check_replicas(self) -> None:
+        if self.leadership is None or self.keeper is None:
+            raise NotLeaderOrFollower
+        count, floor = len(self.leadership.row.in_sync(self.keeper.alive)), self.leadership.floor
+        if count < floor:
+            raise RivvenError(
+                f"{count} of the {floor} replicas that min.insync.replicas asks for are in sync",
+                ErrorCode.NOT_ENOUGH_REPLICAS,
+            )
+
+    def follower_end(self, node_id: int) -> int:
+        follower = None if self.leadership is None else self.leadership.followers.get(node_id)
+        return -1 if follower is None else follower.end
+
+    async def wait_log_start(self, offset: int) -> None:
+        while (leadership := self.leadership) is not None and self.keeper is not None:
+            nodes = leadership.row.in_sync(self.keeper.alive)
+            if all(
+                known.log_start >= offset for node, known in leadership.followers.items() if node in nodes
+            ):
+                return
+            await asyncio.sleep(LOG_START_POLL_SECONDS)
+        raise NotLeaderOrFollower
+
+    def append(
+        self, batch: memoryview, header: BatchHeader, now_ms: int, *, internal: bool = False
+    ) -> Appended:
+        log = self.log
+        if not self.leads:
+            raise NotLeaderOrFollower
+        if log.leader_epoch != log.leading_epoch:
+            log.usable()  # opening it may move its end past a range that was given up
+            log.begin_epoch(log.leading_epoch, log.log_end_offset)
+        return log.writer.append(batch, header, now_ms, internal=internal)
+
+    def when_committed(self, last_offset: int, callback: Committed) -> None:
+        if self.leads:
+            super().when_committed(last_offset, callback)
+        else:  # the offset may hold another leader's record by now
+            callback(NotLeaderOrFollower())
+
+    def when_stored(self, last_offset: int, callback: Committed) -> None:
+        def stored(error: RivvenError | None) -> None:
+            if error is not None or (self.keeper is not None and self.keeper.holds_lease(self)):
+                callback(error)
+            else:
+                self.when_committed(last_offset, callback)
+
+        if not self.leads or not self.online:
+            self.when_committed(last_offset, callback)
+        elif last_offset < self.log.acknowledgeable_end:
+            stored(None)
+        else:
+            if self._store_waiters is None:
+                self._store_waiters = CommitWaiters()
+            self._store_waiters.add(last_offset, stored)
+
+    # -- progress --------------------------------------------------------------------------------------------
+
+    def commit(self, end: int) -> None:
+        """Raise the high watermark to `end`, if that is higher."""
+        if end > self.high_watermark:
+            self.log.context.checkpoints.note(self.log)
+            self._advance(self.log, end)
+
+    def _progressed(self, log: LogStore) -> None:
+        if not log.online:
+            self._advance(log, -1)
+        elif self._store_waiters:
+            self._store_waiters.committed(log.acknowledgeable_end)
+        if self.keeper is not None:
+            self.keeper.progressed(self)
+
+    def _taken_back(self, log: LogStore, from_offset: int, error: RivvenError) -> None:
+        super()._taken_back(log, from_offset, error)
+        if self._store_waiters:
+            self._store_waiters.fail(error, from_offset)
+        if self.leadership is not None:
+            self.epoch_start = self.leadership.epoch_start = min(self.epoch_start, from_offset)
+        if self.keeper is not None:
+            self.keeper.progressed(self)

@@ -1,0 +1,259 @@
+"""Gives each copy on this node the role that its row names, and keeps the synced sets of those it leads.
+
+A role changes in memory only, in a task of its own. It never waits for keys, directories or syncs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+from collections import defaultdict
+from collections.abc import Iterator
+
+from rivven.clock import Clock
+from rivven.cluster.links import Call, Links, Membership
+from rivven.cluster.metadata.nodes import NodeChanged
+from rivven.cluster.metadata.placement import AlterSynced
+from rivven.cluster.metadata.rows import NO_LEADER, Row, without
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Placed
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication.backlog import Backlog, named
+from rivven.cluster.replication.damage import Damage
+from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
+from rivven.cluster.replication.leader import Leader
+from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.replica import Replica
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.telemetry import Metrics
+
+MENDING_MAX = 8
+"""Logs that are cut or begun anew at one time. Their checkpoints share commit rounds."""
+LINES_SECONDS = 0.5
+"""What happens to many partitions within this time is one line in the log."""
+
+_log = logging.getLogger("rivven.replication")
+
+
+class Replication:
+    """Belongs to the event loop. Nothing leads or follows until the image has this start's registration."""
+
+    def __init__(
+        self,
+        replicas: Replicas,
+        metadata: MetadataService,
+        membership: Membership,
+        links: Links,
+        clock: Clock,
+        tasks: Tasks,
+        metrics: Metrics,
+    ) -> None:
+        self._replicas = replicas
+        self._metadata = metadata
+        self._membership = membership
+        self._tasks = tasks
+        self._metrics = metrics
+        self._reviews = Backlog(self._review_all)
+        self._requests = Backlog(self._alter_synced)
+        lag_ms = metadata.broker_values["replica.lag.time.max.ms"]
+        assert isinstance(lag_ms, int)
+        self._leader = Leader(lambda: metadata.image.nodes.by_id, self._requests.add, lag_ms / 1000, tasks)
+        self._damage = Damage(replicas, metadata, membership, self.review, metrics)
+        self._context = FollowerContext(
+            replicas,
+            links,
+            clock,
+            tasks,
+            metrics,
+            self.review,
+            itertools.count(),
+            asyncio.Semaphore(MENDING_MAX),
+        )
+        self._fetchers: dict[int, Fetcher] = {}
+        self._following: dict[Replica, Fetcher] = {}
+        self._lines: defaultdict[tuple[int, str], list[Replica]] = defaultdict(list)
+
+    def start(self) -> None:
+        self._replicas.review = self.review
+        self._context.links.serve(Call.FETCH, self._leader.handle)
+        self._metadata.on_commit(self._committed)
+        self._membership.on_registered.append(self._review_everything)
+        self._tasks.spawn(self._reviews.run(), "take roles")
+        self._tasks.spawn(self._requests.run(), "change synced sets")
+        self._tasks.spawn(self._leader.run(), "watch followers")
+        self._damage.start(self._tasks)
+        self._metrics.watch_replication(
+            leaders=lambda: len(self._leader.replicas),
+            under_replicated=lambda: sum(
+                count < len(led.row.replicas) - len(led.row.adding) for led, count in self._in_sync()
+            ),
+            below_minimum=lambda: sum(count < led.floor for led, count in self._in_sync()),
+            lag=self._largest_lag,
+        )
+        self._review_everything()
+
+    # -- replica.Keeper --------------------------------------------------------------------------------------
+
+    @property
+    def alive(self) -> frozenset[int]:
+        return self._metadata.image.nodes.alive
+
+    def holds_lease(self, replica: Replica) -> bool:
+        return replica.node_epoch == self._membership.epoch and self._membership.leased
+
+    def progressed(self, replica: Replica) -> None:
+        if not replica.log.online:
+            self._reviews.add(replica)
+        elif replica.leads:
+            self._leader.progressed(replica)
+        elif (fetcher := self._following.get(replica)) is not None:
+            fetcher.progressed(replica)
+
+    # -- roles -----------------------------------------------------------------------------------------------
+
+    def _committed(self, events: tuple[object, ...]) -> None:
+        image = self._metadata.image
+        self._replicas.observe(image)
+        for event in events:
+            if isinstance(event, Placed) and (topic := image.topics_by_id.get(event.topic_id)):
+                for index, _ in event.rows:
+                    if (partition := self._replicas.partition(topic.name, index)) is not None:
+                        self._reviews.add(partition)
+        if any(isinstance(event, NodeChanged) for event in events):
+            self._review_everything()  # a follower that has caught up may join only once it is registered
+
+    def _review_everything(self) -> None:
+        for partition in self._replicas:
+            self._reviews.add(partition)
+
+    async def _review_all(self, partitions: list[Partition]) -> None:
+        async for partition in pausing(partitions, 128):
+            self.review(partition)
+
+    def review(self, replica: Partition) -> None:
+        """Give a replica the role that it has in the newest image."""
+        assert isinstance(replica, Replica)
+        old, row, node_id = replica.row, self._row_of(replica), self._membership.node_id
+        node_epoch = 0 if row is None else self._membership.epoch
+        same_start = replica.node_epoch == node_epoch
+        replica.keeper, replica.row, replica.node_epoch = self, row, node_epoch
+        if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
+            replica.dispute(
+                f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"
+            )
+        leader = row.leader if row is not None and replica.online else NO_LEADER
+        epochs = row.leader_epoch - old.leader_epoch if row and old and same_start else -1
+        changed = False
+        if epochs or leader == NO_LEADER:
+            changed = self._end_role(replica, goes_on=epochs == 1 and leader == node_id)
+        if row is not None and leader != NO_LEADER and not replica.busy:
+            if leader == node_id:
+                changed |= self._lead(replica, row)
+            elif replica not in self._following:
+                self._follow(replica, leader)
+            else:  # new settings may ask for less before a position is named
+                self.progressed(replica)
+        if row is not None and old is not None and row is not old and row.leader == node_id:
+            self._note_changes(replica, old, row)
+        self._damage.look_at(replica)
+        if changed:
+            self._replicas.changed()
+            for listener in self._replicas.on_role:
+                listener(replica)
+
+    def _row_of(self, replica: Replica) -> Row | None:
+        image, node_id = self._metadata.image, self._membership.node_id
+        node, topic = image.nodes.by_id.get(node_id), image.topics_by_id.get(replica.topic_id)
+        if replica.deleted or topic is None or node is None or not 0 < node.epoch == self._membership.epoch:
+            return None
+        row = topic.rows[replica.index]
+        return row if node_id in row.replicas else None
+
+    def _end_role(self, replica: Replica, *, goes_on: bool) -> bool:
+        """Returns whether it led. Producers keep waiting if it `goes_on` in the very next epoch."""
+        if (fetcher := self._following.pop(replica, None)) is not None:
+            fetcher.remove(replica)
+        led = self._leader.replicas.get(replica.key) is replica
+        if led:
+            self._leader.remove(replica)
+        if goes_on:
+            replica.leadership = None
+        else:
+            replica.resign()
+        return led
+
+    def _lead(self, replica: Replica, row: Row) -> bool:
+        """Returns whether a leadership begins."""
+        log, leadership = replica.log, replica.leadership
+        if leadership is None:
+            replica.lead(Leadership(log.key, row, log.config.min_insync_replicas, log.log_end_offset))
+            if row.unclean_epoch == row.leader_epoch:
+                self._say(
+                    logging.WARNING, "this node leads by an unclean election; records may be lost", replica
+                )
+        else:
+            leadership.update(row, log.config.min_insync_replicas)
+        self._leader.add(replica)
+        return leadership is None
+
+    def _follow(self, replica: Replica, leader: int) -> None:
+        fetcher = self._fetchers.get(leader)
+        if fetcher is None or fetcher.node_epoch != replica.node_epoch:
+            fetcher = self._fetchers[leader] = Fetcher(self._context, leader, replica.node_epoch)
+        self._following[replica] = fetcher
+        fetcher.add(replica)
+
+    # -- synced sets -----------------------------------------------------------------------------------------
+
+    async def _alter_synced(self, replicas: list[Replica]) -> None:
+        changes = tuple(
+            each.leadership.asked for each in replicas if each.leadership and each.leadership.asked
+        )
+        if changes:
+            await self._metadata.submit(AlterSynced(self._membership.node_id, changes))
+
+    def _note_changes(self, replica: Replica, old: Row, row: Row) -> None:
+        for node in without(row.synced, old.synced):
+            self._metrics.synced_joins.value += 1
+            self._say(logging.INFO, f"node {node} has joined the synced set", replica)
+        for node in without(old.synced, row.synced):
+            self._metrics.synced_leaves.value += 1
+            if node not in row.replicas or node == row.leader:
+                continue
+            why = "it has started again" if node in self.alive else "it is down"
+            if node in row.failed:
+                why = "it cannot serve its copy; its log says why"
+            elif node in self.alive and replica.leadership and replica.leadership.followers[node].lagging:
+                why = "it lags; check its disk and its link to this node"
+            self._say(logging.WARNING, f"node {node} has left the synced set: {why}", replica)
+
+    def _say(self, level: int, text: str, replica: Replica) -> None:
+        if not self._lines:
+            self._tasks.spawn(self._write_lines(), "log changes of partitions")
+        self._lines[level, text].append(replica)
+
+    async def _write_lines(self) -> None:
+        await asyncio.sleep(LINES_SECONDS)
+        for (level, text), replicas in self._lines.items():
+            _log.log(level, "%s: %s", named(replicas), text)
+        self._lines.clear()
+
+    def _in_sync(self) -> Iterator[tuple[Leadership, int]]:
+        alive = self.alive
+        for replica in self._leader.replicas.values():
+            if (leadership := replica.leadership) is not None:
+                yield leadership, len(leadership.row.in_sync(alive))
+
+    def _largest_lag(self) -> int:
+        alive = self.alive
+        lags = (
+            replica.log.written_end - follower.end
+            for replica in self._leader.replicas.values()
+            if replica.leadership is not None
+            for node, follower in replica.leadership.followers.items()
+            if node in alive and follower.end >= 0
+        )
+        return max(lags, default=0)

@@ -1,0 +1,126 @@
+"""Saves the leader epochs of replicated logs in the background, many with the same two syncs.
+
+A new epoch is durable with its first batch, which carries it. The recovery point stays before that batch
+until the file `leader-epochs` has the epoch too, so recovery finds it in one or the other. No append waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from functools import partial
+from itertools import islice
+from typing import Protocol
+
+from rivven.errors import DiskFull
+from rivven.log.committer import SYNCFS_FROM, Committer
+from rivven.log.epoch_file import EPOCHS_NAME, epochs_file
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.files import NO_SPACE, Files
+from rivven.log.framed_file import write_whole
+from rivven.log.threads import Cancellable, Threads
+
+GATHER_SECONDS = 0.5
+"""After a change of leaders, the epochs of many logs begin within this time."""
+LOGS_PER_JOB = 128
+"""Commit rounds wait behind a job, so it must be short."""
+
+_log = logging.getLogger("rivven.log")
+
+
+class EpochLog(Protocol):
+    """A log with leader epochs (`store.LogStore`)."""
+
+    @property
+    def path(self) -> str: ...
+    def epochs_to_save(self) -> LeaderEpochs | None: ...
+    def epochs_saved(self, epochs: LeaderEpochs) -> None: ...
+
+
+class EpochSaver:
+    """Belongs to the event loop. It works on the commit thread, in order with removals and truncations."""
+
+    def __init__(self, files: Files, root: str, threads: Threads, committer: Committer) -> None:
+        self._files = files
+        self._root = root
+        self._threads = threads
+        self._committer = committer
+        self._due: dict[EpochLog, None] = {}
+        self._timer: Cancellable | None = None
+        self._running: asyncio.Event | None = None
+        self._disk_full = False
+        self._closed = False
+
+    def note(self, log: EpochLog) -> None:
+        """Save this log's epochs soon."""
+        self._due[log] = None
+        if self._timer is None:
+            self._timer = self._threads.later(GATHER_SECONDS, self._time_is_up)
+
+    async def flush(self) -> None:
+        """Wait until all epochs are saved or the directory has failed. Raises DiskFull."""
+        self._start()
+        while self._running is not None:
+            await self._running.wait()
+            if self._disk_full:
+                raise DiskFull
+
+    def close(self) -> None:
+        self._closed = True
+
+    def _time_is_up(self) -> None:
+        self._timer = None
+        self._start()
+
+    def _start(self) -> None:
+        if self._running is not None or self._closed or not self._due:
+            return
+        saving = {}
+        for log in list(islice(self._due, LOGS_PER_JOB)):
+            del self._due[log]
+            if (epochs := log.epochs_to_save()) is not None:
+                saving[log] = epochs
+        contents = {log.path: epochs_file(epochs) for log, epochs in saving.items()}
+        running = self._running = asyncio.Event()
+
+        def job() -> None:
+            error = None
+            try:
+                self._replace_all(contents)
+            except OSError as raised:
+                error = raised
+            self._threads.post(partial(self._ended, running, saving, error))
+
+        self._committer.run(job)
+
+    def _replace_all(self, contents: Mapping[str, bytes]) -> None:
+        files, together = self._files, len(contents) >= SYNCFS_FROM
+        for directory, content in contents.items():
+            write_whole(files, f"{directory}/{EPOCHS_NAME}.tmp", content)
+        if not (together and files.sync_all(self._root)):
+            for directory in contents:
+                files.open(f"{directory}/{EPOCHS_NAME}.tmp", "write").sync()
+        for directory in contents:
+            files.rename(f"{directory}/{EPOCHS_NAME}.tmp", f"{directory}/{EPOCHS_NAME}")
+        if not (together and files.sync_all(self._root)):
+            for directory in contents:
+                files.sync_directory(directory)
+
+    def _ended(
+        self, running: asyncio.Event, saving: Mapping[EpochLog, LeaderEpochs], error: OSError | None
+    ) -> None:
+        self._running = None
+        running.set()
+        was_full, self._disk_full = self._disk_full, error is not None and error.errno in NO_SPACE
+        if error is None:
+            for log, epochs in saving.items():
+                log.epochs_saved(epochs)
+            self._start()
+        elif self._disk_full:
+            if not was_full:
+                _log.error("leader epochs are not saved and will be tried again: %s", error)
+            for log in saving:
+                self.note(log)
+        else:
+            self._committer.fail(error)
