@@ -148,6 +148,7 @@ class KeyOperations:
 
     async def rotate(self, name: str) -> Rotated:
         """A new KEK, in effect at once. Raises RivvenError."""
+        self._refuse_in_cluster()
         with self._alone("a rotation"):
             made = await self._keks.rotate(name)
             await self._uses.count()
@@ -155,6 +156,7 @@ class KeyOperations:
 
     async def rewrap(self) -> Rewrapped:
         """Wrap every key under the newest KEK of its name. Raises RivvenError if any key fails."""
+        self._refuse_in_cluster()
         with self._alone("a rewrap"):
             return await self._rewrap()
 
@@ -218,6 +220,7 @@ class KeyOperations:
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
+        self._refuse_in_cluster()
         return await self._shredding.shred(topic, principal, accept_plaintext=accept_plaintext)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
@@ -253,7 +256,12 @@ class KeyOperations:
 
     # -- rules -----------------------------------------------------------------------------------------------
 
+    def _refuse_in_cluster(self) -> None:
+        if self._metadata.image.nodes.by_id:
+            raise KeyOperationRefused("this would change the keys of one node only, so a cluster refuses it")
+
     def _topic(self, name: str) -> Topic:
+        self._refuse_in_cluster()
         topic = self._metadata.image.topics.get(name)
         if topic is None:
             raise NotFound("there is no such topic")
