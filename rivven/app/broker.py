@@ -215,6 +215,9 @@ class Broker:
         tokens = self._api_tokens = open_tokens(
             hash_keys, authentication, metadata, self._sessions, self._clock, self._tasks
         )
+        sharing = None
+        if self._cluster is not None:
+            sharing = self._cluster.share_identity(metadata, authentication, hash_keys, tokens)
         roles = open_roles(config, metadata, authentication.users, self._tasks, self._metrics)
         chain = self._authorization(metadata, roles)
         start_oidc(
@@ -249,6 +252,7 @@ class Broker:
                 tokens.service.all,
                 self._clock,
                 os.urandom,
+                sharing,
             ),
             healthy=lambda: bool(self.health()["healthy"]),
             ready=self.ready,

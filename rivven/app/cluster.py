@@ -40,7 +40,13 @@ from rivven.config.values import Address
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
+from rivven.identity.owner_service import MissingOwners
+from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
+from rivven.identity.token_text import TokenHashKeys
+from rivven.identity.token_upkeep import ApiTokens
+from rivven.keys.secret_sharing import SecretSharing
+from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH
 from rivven.peers.network import PeerNetwork
 from rivven.telemetry import Metrics
 
@@ -228,6 +234,22 @@ class Cluster:
             sessions.validators.append(lambda _subject, _credential: None if self.serving else reason)
             membership.on_isolated.append(lambda: sessions.recheck_soon(reason))
         await membership.register(node)
+
+    def share_identity(
+        self,
+        metadata: MetadataService,
+        authentication: Authentication,
+        keys: TokenHashKeys,
+        tokens: ApiTokens,
+    ) -> SecretSharing:
+        """Judge tokens and unknown users as the other nodes do. Call this before the first login."""
+        owners = MissingOwners(authentication.users, metadata, self.links)
+        tokens.owner_gone = owners.add
+        self._tasks.spawn(owners.follow(), "owners of tokens")
+        users = {TOKEN_HASH: keys.replace, SCRAM_DECOY: authentication.decoys.rekey}
+        sharing = SecretSharing(self._storage.secrets, users, metadata, self.links)
+        self._tasks.spawn(sharing.follow(), "shared secrets")
+        return sharing
 
     @property
     def serving(self) -> bool:

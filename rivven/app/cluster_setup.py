@@ -10,6 +10,7 @@ from typing import NamedTuple
 from rivven import __version__
 from rivven.app.first_start import require_user
 from rivven.app.metadata import make_metadata, new_machine, offline_storage, open_metadata
+from rivven.app.secrets import decoy_key, token_key
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.links import Links
@@ -25,6 +26,8 @@ from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
+from rivven.keys.secret_sharing import sealed_secret
+from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH
 from rivven.machine import member
 from rivven.machine.replicated import ReplicatedRunner
 
@@ -66,6 +69,8 @@ async def found(
     moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
     image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
     image.apply(BrokerConfigsChanged(str(node_id), own))
+    image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
+    image.apply(sealed_secret(SCRAM_DECOY, decoy_key(storage.secrets), links))
     storage.remove_quorum_journal()
     await member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
     file.state = MemberState(node.member, counter=1)

@@ -29,6 +29,7 @@ class Call(IntEnum):
     SUBMIT = 5
     FETCH = 6
     QUORUM = 7
+    USERS = 20
 
 
 class Unreachable(RivvenError):

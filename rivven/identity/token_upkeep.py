@@ -61,6 +61,9 @@ class ApiTokens:
         self._changed = asyncio.Event()
         self._owners: dict[str, bool] = {}
         """Local owners of tokens, and whether each was a user when we last looked."""
+        self.owner_gone: Callable[[str], None] = self._revoke_all
+        """A cluster asks its other nodes first."""
+        self._storing: asyncio.Task[None] | None = None
         self.authentication = TokenAuthentication(lambda: self._tokens, users, keys, self._uses.used)
         self.service = TokenService(
             metadata, keys, self._uses, clock, os.urandom, lambda name: users.find(name) is not None
@@ -81,8 +84,7 @@ class ApiTokens:
 
     async def close(self) -> None:
         """Store the pending times of last use. A disk error does not prevent closing."""
-        with suppress(RivvenError, OSError):
-            await self._store_uses(0)
+        await self._store_uses(0)
 
     # -- sessions --------------------------------------------------------------------------------------------
 
@@ -130,14 +132,17 @@ class ApiTokens:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._changed.wait()
-            await self._store_uses(STORED_EVERY_MS)
+            # Sessions must end on time even while the metadata cannot be changed.
+            if self._storing is None or self._storing.done():
+                self._storing = self._tasks.spawn(self._store_uses(STORED_EVERY_MS), "last uses of tokens")
 
     # -- last uses -------------------------------------------------------------------------------------------
 
     async def _store_uses(self, lag_ms: int) -> None:
         due = self._uses.due(self._stored_use, lag_ms)
-        for start in range(0, len(due), USES_MAX):
-            await self._metadata.submit(RecordTokenUses(tuple(due[start : start + USES_MAX])))
+        with suppress(RivvenError, OSError):  # They stay due.
+            for start in range(0, len(due), USES_MAX):
+                await self._metadata.submit(RecordTokenUses(tuple(due[start : start + USES_MAX])))
 
     def _stored_use(self, token_id: str) -> LastUse | None:
         token = self._tokens.find(token_id)
@@ -155,8 +160,11 @@ class ApiTokens:
         for name, was_here in self._owners.items():
             self._owners[name] = here = self._users.find(name) is not None
             if was_here and not here:
-                revoke = self._metadata.submit(RevokeTokensOf(Principal("User", name)))
-                self._tasks.spawn(revoke, "revoke the tokens of a deleted user")
+                self.owner_gone(name)
+
+    def _revoke_all(self, name: str) -> None:
+        revoke = self._metadata.submit(RevokeTokensOf(Principal("User", name)))
+        self._tasks.spawn(revoke, "revoke the tokens of a deleted user")
 
 
 def open_tokens(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.token_records import Token
@@ -16,6 +16,9 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.credentials import Decoys
 from rivven.identity.token_text import HASH_KEYS_MAX, TokenHashKeys
 from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Entropy, RotatedSecret, Secrets
+
+if TYPE_CHECKING:
+    from rivven.keys.secret_sharing import SecretSharing
 
 KEY_BYTES: Final = 32
 
@@ -34,7 +37,9 @@ class SecretRotation:
         tokens: Callable[[], Iterable[Token]],
         clock: Clock,
         entropy: Entropy,
+        sharing: SecretSharing | None = None,
     ) -> None:
+        self._sharing = sharing
         self._secrets = kept
         self._decoys = decoys
         self._keys = keys
@@ -53,7 +58,10 @@ class SecretRotation:
         raise RivvenError("there is no such secret", ErrorCode.RESOURCE_NOT_FOUND)
 
     async def _rotate_token_hash(self) -> RotatedSecret:
-        secret = await asyncio.to_thread(self._secrets.load, TOKEN_HASH)
+        if self._sharing is None:
+            secret = await asyncio.to_thread(self._secrets.load, TOKEN_HASH)
+        else:
+            secret = self._sharing.in_use[TOKEN_HASH]
         if secret is None or not self._is_loaded(secret):
             raise RivvenError(
                 "the token-hash key is not the one that was loaded: restart the broker first",
@@ -70,9 +78,14 @@ class SecretRotation:
                 ErrorCode.POLICY_VIOLATION,
             )
         made = self._entropy(KEY_BYTES) + kept
-        await asyncio.to_thread(self._secrets.rotate, TOKEN_HASH, lambda: made)
-        self._keys.replace(made)
+        await self._replace(TOKEN_HASH, made, self._keys.replace)
         return RotatedSecret(TOKEN_HASH, self._keys.key_id, len(self._keys.key_ids) - 1)
+
+    async def _replace(self, name: str, made: bytes, use: Callable[[bytes], None]) -> None:
+        if self._sharing is None:
+            use(await asyncio.to_thread(self._secrets.rotate, name, lambda: made))
+        else:
+            await self._sharing.replace(name, made)
 
     def _is_loaded(self, secret: bytes) -> bool:
         try:
@@ -82,7 +95,8 @@ class SecretRotation:
 
     def _used(self) -> set[str]:
         """The keys under which a still valid token secret is hashed."""
-        now_ms = self._clock.now_ms()
+        # In a cluster, the clock of one node must not decide that everybody's tokens have expired.
+        now_ms = self._clock.now_ms() if self._sharing is None else 0
         return {
             secret.key_id
             for token in self._tokens()
@@ -91,7 +105,5 @@ class SecretRotation:
         }
 
     async def _rotate_decoy(self) -> RotatedSecret:
-        made = self._entropy(KEY_BYTES)
-        await asyncio.to_thread(self._secrets.rotate, SCRAM_DECOY, lambda: made)
-        self._decoys.rekey(made)
+        await self._replace(SCRAM_DECOY, self._entropy(KEY_BYTES), self._decoys.rekey)
         return RotatedSecret(SCRAM_DECOY, "", 0)

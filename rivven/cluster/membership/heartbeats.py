@@ -108,6 +108,7 @@ class Heartbeats:
         if refusal := self._roster.refusal(peer):  # Another process of this member may have overtaken it.
             self._links.recheck()
             raise InvalidRequest(refusal)
+        self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
             seen[hello.member] = Seen(hello.process, heartbeat.counter)
         return [msgpack.encode(Answer(seen[hello.member].counter, self._note(peer.node_id, heartbeat)))]

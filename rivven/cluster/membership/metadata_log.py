@@ -17,6 +17,7 @@ from msgspec import msgpack
 
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, Unreachable, decoded
+from rivven.cluster.membership.agreed_clock import AgreedClock
 from rivven.cluster.membership.roster import hello_of
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.forwarding import pack, unpack
@@ -63,7 +64,8 @@ class MetadataLog:
         self._tasks = Tasks()
         self._new_machine = new_machine
         self._version = 0
-        self.runner = ReplicatedRunner(self._machine, clock)
+        self.agreed_clock = AgreedClock(clock)
+        self.runner = ReplicatedRunner(self._machine, self.agreed_clock)
         self.on_commit = self.runner.on_commit
         self.on_commit.append(self._note_version)
         self.runner.on_restore.append(self._restored)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, convert, to_builtins
 
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.topic_names import TopicNameRule
@@ -31,6 +31,17 @@ class EventCodec(Struct, frozen=True):
     key: Callable[[Any], str]
     members: Callable[[Any], dict[str, Any]]
     build: Callable[[dict[str, Any]], Any]
+
+
+def struct_codec(event: type, kind: str, key_field: str) -> EventCodec:
+    """The codec of an event whose members are its fields."""
+    return EventCodec(
+        event,
+        kind,
+        lambda value: str(getattr(value, key_field)),
+        to_builtins,
+        lambda document: convert(document, event, str_keys=True),
+    )
 
 
 class Family(Protocol):

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.placement import Placement
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.cluster.metadata.topics import BrokerConfigs, Topics
@@ -35,6 +36,7 @@ FAMILIES: tuple[type[Family], ...] = (
     Roles,
     QuotaFamily,
     AuditHeads,
+    SharedSecrets,
 )
 """Every kind of metadata, in the order of a snapshot."""
 

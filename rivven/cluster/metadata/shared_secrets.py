@@ -1,0 +1,53 @@
+"""The family of secrets that all nodes of a cluster use. It holds them only in sealed form."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.errors import ErrorCode, RivvenError
+
+
+class SharedSecret(Struct, frozen=True):
+    """`sealed` has the secret once for each cluster secret, by its id. `digest` tells secrets apart."""
+
+    name: str
+    digest: str
+    sealed: dict[str, bytes]
+
+
+class ShareSecret(Struct, frozen=True):
+    """Store a secret in the place of the one with the digest `replaces`. Reply: None."""
+
+    name: str
+    secret: SharedSecret
+    replaces: str
+
+
+class SharedSecrets:
+    """It is empty on a single node."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(SharedSecret, "shared-secret", "name"),)
+    commands: ClassVar[tuple[type, ...]] = (ShareSecret,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_name: dict[str, SharedSecret] = {}
+
+    def decide(self, command: ShareSecret, image: Image, now_ms: int) -> Decided:
+        old = self.by_name.get(command.name)
+        if old is not None and old.digest != command.replaces:
+            raise RivvenError(
+                f"{command.name} was just rotated at another node", ErrorCode.CONCURRENT_TRANSACTIONS
+            )
+        return (command.secret,), None
+
+    def apply(self, event: SharedSecret, version: int) -> None:
+        self.version = version
+        self.by_name[event.name] = event
+
+    def events(self) -> Iterator[SharedSecret]:
+        return iter(list(self.by_name.values()))

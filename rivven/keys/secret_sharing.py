@@ -1,0 +1,136 @@
+"""Makes the token hash keys and the decoy key the same on all nodes of a cluster.
+
+The metadata holds them sealed under the cluster secrets. A node whose cluster secrets have changed seals them
+anew, under all that it accepts. Every node that can talk to it knows one of those. Each node also keeps a
+copy with its own secrets, which is what remains if the cluster secret is replaced while all are stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from rivven.cluster.links import Links
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret
+from rivven.errors import RivvenError
+from rivven.keys.secrets import Secrets
+
+_log = logging.getLogger("rivven.keys")
+
+LOOK_SECONDS = 1.0
+_PURPOSE = b"shared secrets"
+_NONCE_BYTES = 12
+
+
+def sealed_secret(name: str, secret: bytes, links: Links) -> SharedSecret:
+    sealed = {}
+    for secret_id, key in links.derived_keys(_PURPOSE).items():
+        nonce = os.urandom(_NONCE_BYTES)
+        sealed[secret_id] = nonce + AESGCM(key).encrypt(nonce, secret, name.encode())
+    return SharedSecret(name, _digest(secret), sealed)
+
+
+def _opened(shared: SharedSecret, links: Links) -> bytes | None:
+    for secret_id, key in links.derived_keys(_PURPOSE).items():
+        if sealed := shared.sealed.get(secret_id):
+            with suppress(InvalidTag, ValueError):
+                return AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], shared.name.encode())
+    return None
+
+
+def _digest(secret: bytes) -> str:
+    return hmac.digest(secret, b"rivven shared secret id", "sha256")[:16].hex()
+
+
+class SecretSharing:
+    """`users` put each secret into effect, starting at once. `kept` must have a secret of each name."""
+
+    def __init__(
+        self,
+        kept: Secrets,
+        users: Mapping[str, Callable[[bytes], None]],
+        metadata: MetadataService,
+        links: Links,
+    ) -> None:
+        self._kept = kept
+        self._users = users
+        self._metadata = metadata
+        self._links = links
+        self._saved = {name: kept.load(name) or b"" for name in users}
+        self.in_use = dict(self._saved)
+        self._sealed_for: dict[str, tuple[str, ...]] = {}
+        self._problem = ""
+        self._changed = asyncio.Event()
+        metadata.on_commit(self._committed)
+        self._adopt()
+
+    @property
+    def _shared(self) -> dict[str, SharedSecret]:
+        return self._metadata.image.of(SharedSecrets).by_name
+
+    async def replace(self, name: str, secret: bytes) -> None:
+        """Put a new secret into effect on all nodes. Raises RivvenError."""
+        sealed = sealed_secret(name, secret, self._links)
+        await self._metadata.submit(ShareSecret(name, sealed, self._shared[name].digest))
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if any(isinstance(event, SharedSecret) for event in events):
+            self._adopt()
+            self._changed.set()
+
+    def _lacks(self, name: str) -> bool:
+        return self._shared[name].digest != _digest(self.in_use[name])
+
+    def _adopt(self) -> None:
+        for name, use in self._users.items():
+            if self._lacks(name) and (secret := _opened(self._shared[name], self._links)):
+                self.in_use[name] = secret
+                use(secret)
+
+    async def follow(self) -> None:
+        """Keep the own copies and the seals up to date, until cancelled."""
+        while True:
+            self._changed.clear()
+            await self.look()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_SECONDS):
+                    await self._changed.wait()
+
+    async def look(self) -> None:
+        self._adopt()
+        problem = ""
+        for step in (self._save, self._seal):
+            for name in self._users:
+                try:
+                    await step(name)
+                except RivvenError as error:
+                    problem = f"the shared secret {name} is not up to date here: {error}"
+        if problem and problem != self._problem:
+            _log.error("%s", problem)
+        self._problem = problem
+
+    async def _save(self, name: str) -> None:
+        secret = self.in_use[name]
+        if secret != self._saved[name]:
+            self._saved[name] = await asyncio.to_thread(self._kept.rotate, name, lambda: secret)
+
+    async def _seal(self, name: str) -> None:
+        if self._lacks(name):
+            raise RivvenError(
+                "it is sealed under another cluster secret; start a node that has it, or set that secret as"
+                " cluster.accepted_secret"
+            )
+        # Once for each change, or nodes in different steps of a rotation would take turns for ever.
+        accepted = self._links.secret_ids
+        if self._sealed_for.get(name) != accepted and self._shared[name].sealed.keys() != set(accepted):
+            await self.replace(name, self.in_use[name])
+        self._sealed_for[name] = accepted
