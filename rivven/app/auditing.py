@@ -12,7 +12,7 @@ import posixpath
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.app.storage import Storage
 from rivven.audit.events import (
@@ -25,25 +25,37 @@ from rivven.audit.events import (
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.reading import EventFilter, newest_events
 from rivven.audit.signing import Signer, new_secret, publish, signer_of
-from rivven.audit.sinks import AuditSink, Delivery, QueueLimits, SinkFailed, SinkQueue, ThreadDelivery
+from rivven.audit.sinks import (
+    RETRY_SECONDS,
+    AuditSink,
+    Delivery,
+    QueueLimits,
+    SinkFailed,
+    SinkQueue,
+    ThreadDelivery,
+)
 from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
 from rivven.cluster.metadata.audit_heads import AuditHeads, KeepAuditHead
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC, AuditConfig, AuditOutput
 from rivven.config.models import Config
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import Files
 from rivven.log.threads import LoopThreads, Threads
 from rivven.records.batch import iterate_batches, read_records
 from rivven.telemetry import Metrics
+
+if TYPE_CHECKING:
+    from rivven.app.audit_relay import AuditRelay
 
 _log = logging.getLogger("rivven.audit")
 
@@ -76,6 +88,7 @@ class Auditing:
         self.trail = self._build()
         self._started = False
         self._announced = False
+        self._member = 0
         metrics.watch_audit(
             lambda: self.trail.lines,
             lambda: self.trail.dropped,
@@ -154,15 +167,17 @@ class Auditing:
         """Let required topics use the disk reserve. Call this before their partitions are opened."""
         for name in self._required_topics:
             with suppress(RivvenError):  # `connect_topics` says what is wrong
-                topic = await metadata.create_internal_topic(name, 1, AUDIT_TOPIC_CONFIGS)
+                topic = await _audit_topic(metadata, name)
                 if topic.internal:
                     storage.serve(topic.topic_id)
 
-    async def connect_topics(self, metadata: MetadataService, replicas: Replicas) -> None:
+    async def connect_topics(
+        self, metadata: MetadataService, replicas: Replicas, relay: AuditRelay | None = None
+    ) -> None:
         """Give the topic outputs their topics. Raises StartFailed when a name is taken already."""
         for name, delivery in self._topics.items():
             try:
-                topic = await metadata.create_internal_topic(name, 1, AUDIT_TOPIC_CONFIGS)
+                topic = await _audit_topic(metadata, name)
             except RivvenError as error:
                 raise StartFailed(
                     f"the audit topic {name} cannot be made: {error}", "name another topic", ExitCode.CONFIG
@@ -173,6 +188,9 @@ class Auditing:
                     "name another topic under audit.output, or delete this one",
                     ExitCode.CONFIG,
                 )
+            if relay is not None:
+                delivery.send_with(partial(relay.send, name))
+                continue
             await replicas.ensure(topic)
             partition = replicas.partition(name, 0)
             assert partition is not None
@@ -212,7 +230,9 @@ class Auditing:
 
     def compare_head(self, metadata: MetadataService) -> None:
         """Report a truncated trail: one that ends before the head stored in the metadata."""
-        kept = metadata.image.of(AuditHeads).head
+        if node := metadata.image.nodes.by_id.get(metadata.node_id):
+            self._member = node.member
+        kept = metadata.image.of(AuditHeads).head(self._member)
         if not self._started or kept is None or not self._has_file:
             return
         head = self.trail.head
@@ -239,7 +259,7 @@ class Auditing:
         try:
             head = await self.trail.settled()
             if head.next_sequence:
-                await metadata.submit(KeepAuditHead(head.next_sequence - 1, head.hash))
+                await metadata.submit(KeepAuditHead(head.next_sequence - 1, head.hash, self._member))
         except RivvenError as error:
             _log.warning("the head of the audit trail is not kept: %s", error)
 
@@ -298,6 +318,17 @@ class Auditing:
         if self._started:
             self._started = False
             await self.trail.close(AuditEvent(LIFECYCLE, "stop", "broker"))
+
+
+async def _audit_topic(metadata: MetadataService, name: str) -> Topic:
+    """Find or create the topic, and wait out elections. Raises RivvenError."""
+    while True:
+        try:
+            return await metadata.create_internal_topic(name, 1, AUDIT_TOPIC_CONFIGS)
+        except RivvenError as error:
+            if error.code not in (ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT):
+                raise
+        await asyncio.sleep(RETRY_SECONDS)
 
 
 async def _last_number(partition: Partition) -> int | None:

@@ -183,7 +183,7 @@ class Broker:
             await cluster.replicate(metadata, replicas, self._metrics)
             await cluster.register(self._network.endpoints(), self._administration.address, self._sessions)
         self._groups = await open_groups(metadata, replicas, self._clock, self._tasks)
-        await self._auditing.connect_topics(metadata, replicas)
+        await self._auditing.connect_topics(metadata, replicas, cluster.audit_relay if cluster else None)
         authentication.start(self._sessions, self._tasks)
         self._accept_connections(metadata, replicas, self._groups, authentication, audit_signing)
         self._start_background(metadata, replicas)
@@ -434,6 +434,8 @@ class Broker:
 
     async def close(self) -> None:
         """Flush and release everything."""
+        if self._cluster is not None and self._cluster.audit_relay is not None:
+            self._cluster.audit_relay.hurry()
         for listener in self._network.listeners:
             await listener.stop()
         await self._administration.stop()
@@ -451,7 +453,7 @@ class Broker:
         if self._metadata is not None:
             await self._auditing.keep_head(self._metadata)
         if self._cluster is not None:
-            await self._cluster.close()
+            await self._cluster.close(self._auditing.close)
         elif self._metadata is not None:
             await self._metadata.close()
         await self._auditing.close()

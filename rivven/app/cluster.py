@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from rivven import __version__
+from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import found
 from rivven.app.metadata import make_metadata, new_machine
 from rivven.app.storage import METADATA_JOURNAL, Storage
@@ -87,6 +88,7 @@ class Cluster:
             config.node.id, self._roster, self.links, settings.join, approve=settings.enrolment == "approve"
         )
         self._file: MemberFile | None = None
+        self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
         self.membership: NodeMembership | None = None
 
@@ -203,6 +205,7 @@ class Cluster:
     async def replicate(self, metadata: MetadataService, replicas: Replicas, metrics: Metrics) -> None:
         """Prepare to lead and to follow. Other nodes went on changing topics while the logs were opened."""
         assert self.membership is not None
+        self.audit_relay = AuditRelay(metadata, replicas, self.links, self._clock, self._tasks)
         await replicas.reconfigure_all(metadata.topic_defaults, metadata.image)
         await replicas.sync_with(metadata.image)
         Replication(
@@ -281,11 +284,13 @@ class Cluster:
             )
         )
 
-    async def close(self) -> None:
+    async def close(self, close_trail: Callable[[], Awaitable[None]]) -> None:
+        """The trail closes when nothing can be decided here any more, but its last lines can be sent."""
         if self.membership is not None:
             await self.membership.close()
         if self._log is not None:
             await self._log.close()
+        await close_trail()
         await self.links.close()
         await self._tasks.cancel_all()
         if self._file is not None:

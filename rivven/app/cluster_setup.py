@@ -16,6 +16,7 @@ from rivven.clock import Clock, SystemClock
 from rivven.cluster.links import Links
 from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.metadata import records
+from rivven.cluster.metadata.audit_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
 from rivven.cluster.metadata.nodes import Node, NodeChanged, member_of
 from rivven.cluster.metadata.placement import RecoverCluster
@@ -69,6 +70,8 @@ async def found(
     moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
     image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
     image.apply(BrokerConfigsChanged(str(node_id), own))
+    if head := image.of(AuditHeads).head():
+        image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
     image.apply(sealed_secret(SCRAM_DECOY, decoy_key(storage.secrets), links))
     storage.remove_quorum_journal()

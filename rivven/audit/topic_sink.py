@@ -8,6 +8,7 @@ is opened, the sequence numbers show which lines it missed in a crash.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from rivven.audit.chain import Line
@@ -20,6 +21,10 @@ from rivven.records.record import Record
 
 BATCH_BYTES_MAX: Final = 512 << 10
 """Kafka's consumers read with limits of about 1 MiB; a line alone is far smaller."""
+
+Sent = Callable[[int | SinkFailed | None], None]
+"""Gets the failure; or, with the first lines, the number of the line that the topic had before them."""
+Send = Callable[[Sequence[bytes], Sent], None]
 
 
 class Store(Protocol):
@@ -34,15 +39,19 @@ class TopicDelivery:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._store: Store | None = None
+        self._send: Send | None = None
         self._held: tuple[Sequence[Line], bool, WriteDone] | None = None
         self._last_there: int | None = None
 
     def connect(self, store: Store, last_there: int | None) -> None:
         """Start writing to the partition. `last_there` is the number of its last line, or None if it is
         empty."""
-        self._store = store
         self._last_there = last_there
+        self.send_with(partial(self._append, store))
+
+    def send_with(self, send: Send) -> None:
+        """Start writing to a partition that another node may lead."""
+        self._send = send
         held, self._held = self._held, None
         if held is not None:
             self.write(*held)
@@ -51,29 +60,36 @@ class TopicDelivery:
         done(Opened())  # lines wait in `write` for the topic
 
     def write(self, lines: Sequence[Line], durable: bool, done: WriteDone) -> None:
-        store = self._store
-        if store is None:
+        if self._send is None:
             self._held = (lines, durable, done)  # the queue has one delivery under way at most
             return
         if not lines:
             done(())  # what was accepted is as durable as the topic's flush settings make it
             return
-        events = self._missed(lines[0].sequence)
+
+        def sent(outcome: int | SinkFailed | None) -> None:
+            if isinstance(outcome, int):
+                self._last_there = outcome
+            done(outcome if isinstance(outcome, SinkFailed) else self._missed(lines[0].sequence))
+
+        self._send([line.data for line in lines], sent)
+
+    def _append(self, store: Store, lines: Sequence[bytes], done: Sent) -> None:
         last_offset = -1
         try:
-            for batch in _batches(lines, self._clock.now_ms()):
+            for batch in batches_of(lines, self._clock.now_ms()):
                 last_offset = store.append_internal(batch, self._clock.now_ms())
         except RivvenError as error:
             done(SinkFailed(f"topic: {error}"))
             return
 
         def committed(error: RivvenError | None) -> None:
-            done(events if error is None else SinkFailed(f"topic: {error}"))
+            done(None if error is None else SinkFailed(f"topic: {error}"))
 
         store.when_committed(last_offset, committed)
 
     async def close(self) -> None:
-        self._store = None
+        self._send = None
 
     def _missed(self, first: int) -> tuple[AuditEvent, ...]:
         """Report once, with the first lines, that the topic missed earlier lines because of a crash."""
@@ -89,15 +105,15 @@ class TopicDelivery:
         return (AuditEvent(AUDIT, "sink_gap", "sink:topic", FAILURE, details=details),)
 
 
-def _batches(lines: Sequence[Line], now_ms: int) -> list[bytearray]:
+def batches_of(lines: Sequence[bytes], now_ms: int, key: bytes | None = None) -> list[bytearray]:
     batches: list[bytearray] = []
     records: list[Record] = []
     size = 0
     for line in lines:
-        if records and size + len(line.data) > BATCH_BYTES_MAX:
+        if records and size + len(line) > BATCH_BYTES_MAX:
             batches.append(build_batch(records))
             records, size = [], 0
-        records.append(Record(len(records), now_ms, None, line.data))
-        size += len(line.data)
+        records.append(Record(len(records), now_ms, key, line))
+        size += len(line)
     batches.append(build_batch(records))
     return batches

@@ -30,6 +30,7 @@ class Call(IntEnum):
     FETCH = 6
     QUORUM = 7
     USERS = 20
+    AUDIT = 21
 
 
 class Unreachable(RivvenError):

@@ -12,7 +12,8 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import EventCodec, Image
+from rivven.cluster.metadata.family import EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import node_of
 from rivven.errors import InvalidRequest
 
 _HASH = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -23,42 +24,41 @@ class KeepAuditHead(Struct, frozen=True):
 
     sequence: int
     hash: str
+    member: int = 0
 
 
-class AuditHeadKept(Struct, frozen=True):
+class AuditHeadKept(Struct, frozen=True, omit_defaults=True):
     """Event: the newest line that is known to have been on stable storage."""
 
     sequence: int
     hash: str
+    member: int = 0
+    """In a cluster, whose trail it is. A node that was replaced is a new member, with a new trail."""
 
 
 class AuditHeads:
-    """Keeps only the newest head, because it vouches for all earlier ones."""
+    """Keeps only the newest head of each node, because it vouches for all earlier ones."""
 
-    codecs: ClassVar[tuple[EventCodec, ...]] = (
-        EventCodec(
-            AuditHeadKept,
-            "audit-head",
-            lambda event: str(event.sequence),
-            lambda event: {"sequence": event.sequence, "hash": event.hash},
-            lambda document: AuditHeadKept(document["sequence"], document["hash"]),
-        ),
-    )
+    codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(AuditHeadKept, "audit-head", "sequence"),)
     commands: ClassVar[tuple[type, ...]] = (KeepAuditHead,)
 
     def __init__(self) -> None:
         self.version = 0
-        self.head: AuditHeadKept | None = None
+        self._by_node: dict[int, AuditHeadKept] = {}
+
+    def head(self, member: int = 0) -> AuditHeadKept | None:
+        kept = self._by_node.get(node_of(member))
+        return kept if kept is not None and kept.member == member else None
 
     def decide(self, command: KeepAuditHead, image: Image, now_ms: int) -> tuple[tuple[Any, ...], None]:
         if command.sequence < 0 or not _HASH.fullmatch(command.hash):
             raise InvalidRequest("a head is a number and a SHA-256 in hex")
-        kept = AuditHeadKept(command.sequence, command.hash)
-        return ((), None) if kept == self.head else ((kept,), None)
+        kept = AuditHeadKept(command.sequence, command.hash, command.member)
+        return ((), None) if kept == self.head(command.member) else ((kept,), None)
 
     def apply(self, event: AuditHeadKept, version: int) -> None:
         self.version = version
-        self.head = event
+        self._by_node[node_of(event.member)] = event
 
     def events(self) -> Iterator[AuditHeadKept]:
-        return iter(() if self.head is None else (self.head,))
+        return iter(list(self._by_node.values()))

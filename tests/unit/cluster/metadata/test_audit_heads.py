@@ -14,7 +14,7 @@ def test_the_newest_head_replaces_the_one_before() -> None:
     for version, sequence in enumerate((4, 9), 1):
         (event,), _ = family.decide(KeepAuditHead(sequence, HASH), image, 0)
         family.apply(event, version)
-    assert family.head == AuditHeadKept(9, HASH) and family.version == 2
+    assert family.head() == AuditHeadKept(9, HASH) and family.version == 2
     assert list(family.events()) == [AuditHeadKept(9, HASH)]
     assert family.decide(KeepAuditHead(9, HASH), image, 0) == ((), None), "nothing new is not written"
 

@@ -1,0 +1,134 @@
+"""Brings the audit lines of every node of a cluster to the node that leads the audit topic.
+
+The leader gives each record the id of the sending node as its key, so no node can write in another's name.
+Nothing here causes an audit event or waits for one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from msgspec import Struct, msgpack
+
+from rivven.audit.sinks import SinkFailed
+from rivven.audit.tail import numbered
+from rivven.audit.topic_sink import Sent, batches_of
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode, InvalidRequest, NotLeaderOrFollower, RivvenError
+from rivven.records.batch import iterate_batches, read_records
+
+PATIENCE_SECONDS = 8.0
+"""Longer than a failover, so that changes wait for a required topic instead of being refused."""
+STOPPING_SECONDS = 2.0
+RETRY_SECONDS = 0.1
+LOOK_BACK_RECORDS = 10_000
+"""How far back the leader looks for the last line of a node that has started again."""
+_READ_BYTES = 128 << 10
+
+
+class AuditLines(Struct, frozen=True, array_like=True):
+    """The answer is the number of the sender's last line before these, if `first` is set and it is found."""
+
+    topic: str
+    lines: Sequence[bytes]
+    first: bool
+
+
+class AuditRelay:
+    """Every node has one, because it may lead a topic that only the others write to."""
+
+    def __init__(
+        self, metadata: MetadataService, replicas: Replicas, links: Links, clock: Clock, tasks: Tasks
+    ) -> None:
+        self._metadata = metadata
+        self._replicas = replicas
+        self._links = links
+        self._clock = clock
+        self._tasks = tasks
+        self._begun: set[str] = set()
+        self._patience = PATIENCE_SECONDS
+        links.serve(Call.AUDIT, self._received)
+
+    def hurry(self) -> None:
+        """This node stops, and the last nodes of a cluster would wait in vain."""
+        self._patience = STOPPING_SECONDS
+
+    def send(self, topic: str, lines: Sequence[bytes], sent: Sent) -> None:
+        self._tasks.spawn(
+            self._insist(AuditLines(topic, lines, topic not in self._begun), sent), "audit lines"
+        )
+
+    async def _insist(self, request: AuditLines, sent: Sent) -> None:
+        began = self._clock.monotonic()
+        while True:
+            leader = self._leader(request.topic)
+            attempt = self._tasks.spawn(self._attempt(leader, request), "audit lines")
+            outcome: int | RivvenError | None = RivvenError("its leader does not answer")
+            while self._leader(request.topic) == leader and self._clock.monotonic() < began + self._patience:
+                if (await asyncio.wait([attempt], timeout=RETRY_SECONDS))[0]:
+                    outcome = attempt.result()
+                    break
+            attempt.cancel()
+            if not isinstance(outcome, RivvenError):
+                self._begun.add(request.topic)
+                sent(outcome)
+                return
+            await asyncio.sleep(RETRY_SECONDS)
+            if self._clock.monotonic() + RETRY_SECONDS >= began + self._patience:
+                sent(SinkFailed(f"topic: {outcome}"))
+                return
+
+    def _leader(self, topic: str) -> int:
+        return self._metadata.image.topics[topic].rows[0].leader
+
+    async def _attempt(self, leader: int, request: AuditLines) -> int | RivvenError | None:
+        try:
+            if leader == self._metadata.node_id:
+                return await self._append(leader, request)
+            if leader < 0:
+                return NotLeaderOrFollower("it has no leader")
+            answer = await self._links.call(leader, Call.AUDIT, [msgpack.encode(request)], PATIENCE_SECONDS)
+            return decoded(answer, tuple[int | None])[0]
+        except RivvenError as error:
+            return error
+
+    async def _received(self, peer: Peer, request: memoryview) -> Buffers:
+        return [msgpack.encode([await self._append(peer.node_id, decoded(request, AuditLines))])]
+
+    async def _append(self, node_id: int, request: AuditLines) -> int | None:
+        partition, key = self._replicas.leader(request.topic, 0), b"%d" % node_id
+        if not self._replicas.is_internal(request.topic) or request.topic == GROUP_TOPIC or not request.lines:
+            raise InvalidRequest("these are no lines for an audit topic")
+        partition.check_replicas()
+        before, now_ms = partition.log_end_offset, self._clock.now_ms()
+        ends = [partition.append_internal(batch, now_ms) for batch in batches_of(request.lines, now_ms, key)]
+        try:
+            async with asyncio.timeout(PATIENCE_SECONDS):
+                await partition.wait_committed(ends[-1])
+        except TimeoutError:
+            raise RivvenError("its followers do not answer", ErrorCode.REQUEST_TIMED_OUT) from None
+        try:
+            return await _last_number(partition, key, before) if request.first else None
+        except RivvenError:  # The lines are stored, and must not be sent again.
+            return None
+
+
+async def _last_number(partition: Partition, key: bytes, end: int) -> int | None:
+    offset, last = max(partition.log_start_offset, end - LOOK_BACK_RECORDS), b""
+    while offset < end and (buffers := (await partition.read_from(offset, _READ_BYTES)).buffers):
+        for buffer in buffers:
+            for position, header in iterate_batches(buffer):
+                *_, record = read_records(buffer, position, header)  # A batch has the lines of one node.
+                if record.key == key and header.base_offset < end:
+                    last = bytes(record.value or b"")
+                offset = header.base_offset + header.last_offset_delta + 1
+        await asyncio.sleep(0)
+    line = numbered(last)
+    return None if line is None else line.sequence
