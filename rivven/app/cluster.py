@@ -102,8 +102,12 @@ class Cluster:
             storage.open(roster.cluster_id)
         else:
             storage.open()
-            roster.cluster_id = storage.cluster_id
-            self.links.open(roster, self._tasks, self._trail)
+            self.listen()
+
+    def listen(self) -> None:
+        """Accept peers. The data directory is open."""
+        self._roster.cluster_id = self._storage.cluster_id
+        self.links.open(self._roster, self._tasks, self._trail)
 
     async def open_metadata(self) -> MetadataService:
         """Return the metadata once it has caught up with the leader."""
@@ -111,6 +115,7 @@ class Cluster:
             file = await self._open_member_file()
             log = await self._take_place(file)
             await self._storage.metadata_opened()
+            self._storage.remove_metadata_journal()
         except (RivvenError, OSError) as error:
             raise self._storage_failure(str(error)) from None
         metadata = make_metadata(self._config, self._storage, self._clock, self._tasks, log)

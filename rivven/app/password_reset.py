@@ -2,6 +2,8 @@
 
 It needs write access to the data directory, which already gives full control. The reset is recorded in the
 audit log like a change over the network. The user's permissions do not change.
+
+A stopped node of a cluster takes its place for a moment, serves nothing, and makes the change as any member.
 """
 
 from __future__ import annotations
@@ -12,33 +14,38 @@ import getpass
 import os
 
 from rivven.app.auditing import Auditing
-from rivven.app.metadata import offline_metadata
-from rivven.app.storage import METADATA_JOURNAL
+from rivven.app.engine import require_engine
+from rivven.app.metadata import offline_metadata, offline_storage
+from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
+from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import StoreScram
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.development import DEV_PORT
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
 from rivven.identity.dev_profile import AUTHORITY_FILE, DEV_DIRECTORY, write_client_files
 from rivven.log.files import OsFiles
 from rivven.telemetry import Metrics
 
 NAMES_SHOWN_MAX = 10
+MAJORITY_SECONDS = 20.0
 
 
 def reset_password(config: Config, name: str) -> FirstAdmin:
     """Give the user another password and return both. Raises StartFailed."""
-    if not (config.data_dir / METADATA_JOURNAL).exists():
+    alone = (config.data_dir / METADATA_JOURNAL).exists()
+    if not alone and not (config.data_dir / QUORUM_JOURNAL).exists():
         raise StartFailed(
             f"{config.data_dir} is no broker's data directory",
             "name it with --data-dir, or the broker's configuration with --config",
             ExitCode.DATA_DIRECTORY,
         )
-    made = asyncio.run(_reset(config, name))
+    reset = _reset_alone if alone or config.cluster is None else _reset_as_member
+    made = asyncio.run(reset(config, name))
     if config.dev and name == DEV_ADMIN:
         directory = config.data_dir / DEV_DIRECTORY
         with contextlib.suppress(OSError, ValueError):  # the password is shown anyway
@@ -47,23 +54,51 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
     return made
 
 
-async def _reset(config: Config, name: str) -> FirstAdmin:
+async def _reset_alone(config: Config, name: str) -> FirstAdmin:
     async with offline_metadata(config) as metadata:
         _require_user(metadata, name)
-        made = make_first_admin(name, os.urandom)
         auditing = Auditing(_with_a_file(config), OsFiles(), SystemClock(), Metrics())
         await auditing.start()
         try:
-            await auditing.trail.intent(_event(name, INTENT))
-            await metadata.submit(StoreScram(name, made.verifiers))
-            with contextlib.suppress(RivvenError):  # The change is made, and its intent is recorded.
-                await auditing.trail.result(_event(name, SUCCESS))
-        except RivvenError as error:
-            raise StartFailed(
-                f"the password was not changed: {error}", "mend that and try again", ExitCode.STORAGE
-            ) from None
+            return await _store(metadata, auditing.trail, name)
         finally:
             await auditing.trail.close()
+
+
+async def _reset_as_member(config: Config, name: str) -> FirstAdmin:
+    require_engine()
+    from rivven.app.cluster import Cluster
+
+    clock, failures = SystemClock(), list[StartFailed]()
+    async with offline_storage(config) as (storage, _):
+        auditing = Auditing(_with_a_file(config), OsFiles(), clock, Metrics())
+        cluster = Cluster(config, None, storage, auditing.trail, clock, failures.append)
+        try:
+            await auditing.start()
+            cluster.listen()
+            async with asyncio.timeout(MAJORITY_SECONDS):
+                metadata = await cluster.open_metadata()
+            _require_user(metadata, name)
+            return await _store(metadata, auditing.trail, name)
+        except TimeoutError:
+            reason = "the password was not changed: most voters cannot be reached"
+            failures.append(StartFailed(reason, "start the other nodes and try again", ExitCode.CLUSTER))
+            raise failures[0] from None
+        finally:
+            await cluster.close(auditing.trail.close)
+
+
+async def _store(metadata: MetadataService, trail: AuditTrail, name: str) -> FirstAdmin:
+    made = make_first_admin(name, os.urandom)
+    try:
+        await trail.intent(_event(name, INTENT))
+        await metadata.submit(StoreScram(name, made.verifiers))
+    except RivvenError as error:
+        unknown = error.code is ErrorCode.REQUEST_TIMED_OUT
+        reason = str(error) if unknown else f"the password was not changed: {error}"
+        raise StartFailed(reason, "mend that and try again", ExitCode.STORAGE) from None
+    with contextlib.suppress(RivvenError):  # The change is made, and its intent is recorded.
+        await trail.result(_event(name, SUCCESS))
     return made
 
 

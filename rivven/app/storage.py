@@ -192,9 +192,16 @@ class Storage:
 
     def remove_quorum_journal(self) -> None:
         """A new member begins without votes and entries. Raises OSError."""
+        self._remove(QUORUM_JOURNAL)
+
+    def remove_metadata_journal(self) -> None:
+        """A member would neither seal this file nor remove anything from it. Raises OSError."""
+        self._remove(METADATA_JOURNAL)
+
+    def _remove(self, journal: str) -> None:
         path = self._opened().path
         for name in self.files.list(path):
-            if name.startswith(QUORUM_JOURNAL):
+            if name.startswith(journal):
                 self.files.remove(f"{path}/{name}")
         self.files.sync_directory(path)
 
