@@ -74,6 +74,7 @@ async def start_key_operations(
         metrics=metrics,
         rotation_days=settings.key_rotation_days,
     )
+    operations.in_cluster = config.cluster is not None
     try:
         await operations.start()
     except RivvenError as error:

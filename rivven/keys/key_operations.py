@@ -82,6 +82,7 @@ class KeyOperations:
         self.age = KeyAge(keks, trail, clock, rotation_days, self._alone, self._rewrap)
         self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
         self._busy = ""
+        self.in_cluster = False
         metrics.watch_key_work(
             lambda: sum(progress.done_bytes for progress in self.progress()),
             lambda: sum(progress.left_bytes for progress in self.progress()),
@@ -257,7 +258,7 @@ class KeyOperations:
     # -- rules -----------------------------------------------------------------------------------------------
 
     def _refuse_in_cluster(self) -> None:
-        if self._metadata.image.nodes.by_id:
+        if self.in_cluster:
             raise KeyOperationRefused("this would change the keys of one node only, so a cluster refuses it")
 
     def _topic(self, name: str) -> Topic:
