@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter, Require
+from rivven.api.topology import Topology
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
@@ -90,14 +91,14 @@ DESCRIBE_CLUSTER_RULES = (Filter(),)  # Any logged-in client may see addresses, 
 class ClusterHandlers:
     """Handles DescribeLogDirs 1-4, ElectLeaders 0-2, the reassignment APIs 0 and DescribeCluster 0-1."""
 
-    def __init__(self, node_id: int, cluster_id: str, replicas: Replicas, disk: DiskView) -> None:
-        self._node_id = node_id
+    def __init__(self, topology: Topology, cluster_id: str, replicas: Replicas, disk: DiskView) -> None:
+        self._topology = topology
         self._cluster_id = cluster_id
         self._replicas = replicas
         self._disk = disk
 
     async def describe_cluster(self, context: RequestContext, request: Any) -> Any:
-        """This node as the whole cluster, at the address of the listener that was asked."""
+        """The live brokers, each with its address on the listener that was asked."""
         access = context.access
         access.used = True
         endpoints = request.endpoint_type
@@ -110,12 +111,13 @@ class ClusterHandlers:
             return m.DescribeClusterResponse(
                 error_code=code, error_message="this endpoint describes brokers", endpoint_type=BROKERS
             )
-        listener = context.session.listener
+        brokers = self._topology.brokers(context.session.listener)
         response = m.DescribeClusterResponse(
             cluster_id=self._cluster_id,
-            controller_id=self._node_id,
+            controller_id=brokers.controller,
             brokers=[
-                _Broker(broker_id=self._node_id, host=listener.advertised_host, port=listener.advertised_port)
+                _Broker(broker_id=node_id, host=host, port=port, rack=rack)
+                for node_id, host, port, rack in brokers.endpoints.values()
             ],
         )
         if request.include_cluster_authorized_operations:
@@ -206,8 +208,10 @@ class ClusterHandlers:
             raise UnknownTopicOrPartition("there is no such partition")
         if replicas is None:
             raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
-        if replicas != [self._node_id]:
-            raise RivvenError(f"the only broker is {self._node_id}", ErrorCode.INVALID_REPLICA_ASSIGNMENT)
+        if replicas != [self._topology.node_id]:
+            raise RivvenError(
+                f"the only broker is {self._topology.node_id}", ErrorCode.INVALID_REPLICA_ASSIGNMENT
+            )
 
     async def list_partition_reassignments(self, _context: RequestContext, _request: Any) -> Any:
         """The list is always empty on a single node."""

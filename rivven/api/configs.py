@@ -13,6 +13,7 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.rules import DENIED_CODES, Filter, Require
+from rivven.api.topics import wait_for_partitions
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
@@ -193,7 +194,8 @@ class ConfigHandlers:
             if kind == ConfigResource.TOPIC:
                 names = list(self._metadata.image.topics)
             else:
-                names = [str(self._metadata.node_id)] if kind == ConfigResource.BROKER else []
+                brokers = sorted(self._metadata.image.nodes.alive | {self._metadata.node_id})
+                names = list(map(str, brokers)) if kind == ConfigResource.BROKER else []
             async for some in this_turn().slices(names):
                 response.config_resources += [
                     _Listed(resource_name=name, resource_type=int(kind)) for name in some
@@ -268,7 +270,8 @@ class ConfigHandlers:
             await self._metadata.submit(AlterTopicConfigs(name, changes, replace, validate_only))
             topic = self._metadata.image.topics.get(name)
             if topic is not None and not validate_only and self._replicas.partitions_of(name):
-                await self._replicas.ensure(topic)  # The logs use the change before the client is answered.
+                # The logs use the change before the client is answered.
+                await wait_for_partitions(self._replicas, topic)
         elif kind == ConfigResource.BROKER:
             await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
         else:

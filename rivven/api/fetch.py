@@ -2,6 +2,8 @@
 
 A parked fetch registers with its partitions before it checks them, and counts the available bytes by
 position. Records are read only when the answer is due.
+
+Every caller is a consumer, whatever replica id it states: followers fetch on the listener for peers.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from rivven.api.fetch_sessions import TOPIC_IDS_SINCE, FetchSessions, TopicKey, 
 from rivven.api.listing import visible_names
 from rivven.api.memory import MemoryBudget
 from rivven.api.rules import Filter
+from rivven.api.topology import LEADER_MOVED, Topology, read_replica
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.waiting import FetchWaiter
@@ -36,6 +39,9 @@ TURN_BYTES = 1 << 20
 
 ERROR_OF_ALL_SINCE = 7
 """The first version with an error code beside those of partitions."""
+
+FOLLOWERS_SINCE = 11
+"""The first version that may read from a follower (KIP-392)."""
 
 MAX_WAIT_MS = 5 * 60 * 1000
 """No fetch parks longer than this whatever it asks for: a dead peer's request must end some day."""
@@ -70,20 +76,26 @@ class NamedTopic(Protocol):
 class _Wanted:
     """One readable partition of a fetch."""
 
-    __slots__ = ("available", "entry", "max_bytes", "offset", "partition")
+    __slots__ = ("available", "entry", "max_bytes", "offset", "partition", "role")
 
     def __init__(self, partition: Partition, offset: int, max_bytes: int, entry: Any) -> None:
         self.partition = partition
         self.offset = offset
         self.max_bytes = max_bytes
         self.entry = entry
+        self.role = None if partition.row is None else (partition.leads, partition.leader_epoch)
         self.available = 0
         """Bytes below the high watermark at the last check, up to min_bytes."""
 
     @property
+    def moved(self) -> bool:
+        """Whether the leadership has changed since the request was checked."""
+        return self.role is not None and self.role != (self.partition.leads, self.partition.leader_epoch)
+
+    @property
     def must_answer(self) -> bool:
-        """The partition failed, or lost the offset meanwhile: there is nothing to wait for."""
-        return not self.partition.online or self.offset < self.partition.log_start_offset
+        """The partition failed, moved or lost the offset meanwhile: there is nothing to wait for."""
+        return not self.partition.online or self.offset < self.partition.log_start_offset or self.moved
 
     def look(self, cap: int) -> int:
         """The number of bytes added since the last call."""
@@ -93,7 +105,8 @@ class _Wanted:
 
 
 class FetchHandler:
-    """Handles Fetch 4-18. `topics_by_id` are those of the committed metadata."""
+    """Handles Fetch 4-18. `topics_by_id` are those of the committed metadata. A single node has no
+    `topology`."""
 
     def __init__(
         self,
@@ -103,7 +116,9 @@ class FetchHandler:
         budget: MemoryBudget,
         fetch_bytes_max: int,
         observer: Metrics,
+        topology: Topology | None = None,
     ) -> None:
+        self._topology = topology
         self._replicas = replicas
         self._topics_by_id = topics_by_id
         self._sessions = sessions
@@ -144,6 +159,8 @@ class FetchHandler:
         topics: dict[TopicKey, str | ErrorCode] = {}
         last: TopicKey | None = None
         entries: list[Any] = []
+        topology, rack = self._topology, request.rack_id
+        near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
         for key, asked in asked_for:
             name = topics.get(key)
             if name is None:
@@ -158,8 +175,8 @@ class FetchHandler:
                 entries.append(_failed(asked.partition, name))
                 want = None
             else:
-                want = self._resolve(name, key, asked, entries, committed_only)
-            if want is None:
+                want = self._resolve(context, name, key, asked, entries, committed_only)
+            if want is None or (near and _sent_to_follower(want, near)):
                 answer_now = True
             else:
                 wanted.append(want)
@@ -175,6 +192,8 @@ class FetchHandler:
         ):
             wanted = await _still_allowed(context, wanted)
         await self._read(context, request, wanted)
+        if topology is not None:
+            await _name_leaders(topology, context, response)
         return response
 
     def _name_of(self, key: TopicKey) -> str | ErrorCode:
@@ -184,11 +203,17 @@ class FetchHandler:
         return ErrorCode.UNKNOWN_TOPIC_ID if topic is None else topic.name
 
     def _resolve(
-        self, topic: str, key: TopicKey, asked: Any, entries: list[Any], committed_only: bool
+        self,
+        context: RequestContext,
+        topic: str,
+        key: TopicKey,
+        asked: Any,
+        entries: list[Any],
+        committed_only: bool,
     ) -> _Wanted | None:
         """Build a partition's entry. Returns None if the entry is final and must be sent at once."""
         try:
-            partition = self._check(topic, key, asked)
+            partition = self._check(context.api_version, topic, key, asked)
         except RivvenError as error:
             entries.append(_failed(asked.partition, error.code))
             return None
@@ -197,19 +222,32 @@ class FetchHandler:
         entries.append(entry)
         if self._diverges(partition, asked, entry):
             return None
-        if not partition.log_start_offset <= asked.fetch_offset <= partition.high_watermark:
+        # The consumer may have read from a replica that knew a higher watermark than this one does yet.
+        end = partition.high_watermark if partition.row is None else partition.log_end_offset
+        if not partition.log_start_offset <= asked.fetch_offset <= end:
             entry.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
             _fill_ends(entry, partition)
             return None
         return _Wanted(partition, asked.fetch_offset, asked.partition_max_bytes, entry)
 
-    def _check(self, topic: str, key: TopicKey, asked: Any) -> Partition:
-        partition = self._replicas.partition(topic, asked.partition)
-        if partition is None or key not in (topic, partition.topic_id):
+    def _check(self, version: int, topic: str, key: TopicKey, asked: Any) -> Partition:
+        partition = self._replicas.readable(topic, asked.partition)
+        if key not in (topic, partition.topic_id):
             raise UnknownTopicOrPartition()  # It may still belong to a deleted topic of this name.
         partition.check_online()
         check_leader_epoch(partition, asked.current_leader_epoch)
+        if not partition.leads and not (version >= FOLLOWERS_SINCE and self._may_serve(partition, asked)):
+            raise _ask_the_leader()
         return partition
+
+    def _may_serve(self, follower: Partition, asked: Any) -> bool:
+        """Only the leader may say that a position is wrong, because the consumer then gives it up."""
+        return (
+            self._topology is not None
+            and self._topology.follows_closely(follower)
+            and follower.log_start_offset <= asked.fetch_offset <= follower.log_end_offset
+            and not self._diverges(follower, asked, _Data())
+        )
 
     @staticmethod
     def _diverges(partition: Partition, asked: Any, entry: Any) -> bool:
@@ -302,6 +340,8 @@ class FetchHandler:
         buffers: list[Any] = []
         size, offset = 0, want.offset
         try:
+            if want.moved:
+                raise _ask_the_leader()
             partition.check_online()
             while offset < upper_bound:
                 first = at_least_one and size == 0
@@ -320,13 +360,36 @@ class FetchHandler:
                 offset = result.next_offset
                 if size < budget:
                     await asyncio.sleep(0)
-        except OffsetOutOfRange:
-            entry.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+        except OffsetOutOfRange as error:
+            entry.error_code = error.code if partition.leads else ErrorCode.NOT_LEADER_OR_FOLLOWER
         except RivvenError as error:
             entry.error_code = error.code
         _fill_ends(entry, partition)
         entry.records = buffers or b""
         return size
+
+
+def _ask_the_leader() -> RivvenError:
+    return RivvenError("this broker does not lead the partition", ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+
+def _sent_to_follower(want: _Wanted, near: list[int]) -> bool:
+    """Name a follower in the consumer's rack instead of sending records, if there is one."""
+    if not want.partition.leads or (node := read_replica(want.partition, want.offset, near)) < 0:
+        return False
+    want.entry.preferred_read_replica = node
+    _fill_ends(want.entry, want.partition)
+    return True
+
+
+async def _name_leaders(topology: Topology, context: RequestContext, response: Any) -> None:
+    turn, listener = this_turn(), context.session.listener
+    for topic in response.responses:
+        for entry in topic.partitions:
+            if entry.error_code in LEADER_MOVED:
+                topology.name_leader(response, entry, topic.topic, entry.partition_index, listener)
+            if turn.over():
+                await turn.next()
 
 
 def _denial(context: RequestContext, key: TopicKey, name: str) -> ErrorCode | None:

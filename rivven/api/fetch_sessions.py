@@ -62,8 +62,8 @@ class _Followed:
 
     def is_news(self, entry: Any) -> bool:
         """Whether this entry must be sent to the client. If so, it is remembered as sent."""
-        if entry.error_code:
-            self.high_watermark = None  # The entry after an error is always sent.
+        if entry.error_code or entry.preferred_read_replica >= 0:
+            self.high_watermark = None  # The entry after an error or a redirection is always sent.
             return True
         ends = (entry.high_watermark, entry.log_start_offset)
         news = ends != (self.high_watermark, self.log_start_offset)

@@ -15,6 +15,8 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter, Require, Rule, Split
+from rivven.api.topology import Topology
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import (
@@ -30,6 +32,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
+from rivven.groups.sharding import shard_of
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -124,10 +127,10 @@ DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GR
 
 
 class FindCoordinatorHandler:
-    """Handles FindCoordinator 0-5. This node coordinates every group, at the caller's own listener."""
+    """Handles FindCoordinator 0-5. A group's coordinator leads its partition of `__consumer_offsets`."""
 
-    def __init__(self, node_id: int) -> None:
-        self._node_id = node_id
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
 
     async def find_coordinator(self, context: RequestContext, request: Any) -> Any:
         """Needs Describe on each group; a transactional id is refused for good."""
@@ -149,14 +152,12 @@ class FindCoordinatorHandler:
             return _not_found(key, ErrorCode.GROUP_AUTHORIZATION_FAILED, "not authorised for this group")
         if key_type != KEY_GROUP:
             return _not_found(key, ErrorCode.INVALID_REQUEST, f"unknown coordinator key type {key_type}")
-        listener = context.session.listener
-        return _Coordinator(
-            key=key,
-            node_id=self._node_id,
-            host=listener.advertised_host,
-            port=listener.advertised_port,
-            error_message="",
-        )
+        rows = self._topology.rows(GROUP_TOPIC)
+        node_id = rows[shard_of(key, len(rows))].leader if rows else self._topology.node_id
+        found = self._topology.endpoint(node_id, context.session.listener)
+        if found is None:
+            return _not_found(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the group's partition has no leader")
+        return _Coordinator(key=key, node_id=node_id, host=found.host, port=found.port, error_message="")
 
 
 class GroupHandlers:

@@ -12,8 +12,10 @@ from typing import Any, Protocol
 from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter
+from rivven.api.topology import NO_QUORUM, Brokers, Topology
 from rivven.cluster.metadata.topic_names import name_problem
-from rivven.cluster.replicas import Replicas, TopicView
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
@@ -43,7 +45,7 @@ class Topics(Protocol):
     def topics_by_id(self) -> Any: ...
 
 
-AutoCreate = Callable[[str], Awaitable[TopicView]]
+AutoCreate = Callable[[str], Awaitable[Topic]]
 """Creates a topic with the broker's defaults and waits for its partitions; raises RivvenError."""
 
 
@@ -63,28 +65,26 @@ class MetadataHandler:
 
     def __init__(
         self,
-        node_id: int,
+        topology: Topology,
         cluster_id: str,
         image: Callable[[], Topics],
         replicas: Replicas,
         auto_create: AutoCreate | None,
     ) -> None:
-        self._node_id = node_id
+        self._topology = topology
         self._cluster_id = cluster_id
         self._image = image
         self._replicas = replicas
         self._auto_create = auto_create
-        self._entries: dict[str, tuple[tuple[int, int], SharedTopic]] = {}
+        self._entries: dict[str, tuple[object, SharedTopic]] = {}
 
     async def metadata(self, context: RequestContext, request: Any) -> Any:
         """All topics (null, or empty in v0), or the named ones, created first where that is allowed."""
-        listener = context.session.listener
+        brokers = self._topology.brokers(context.session.listener)
         response = m.MetadataResponse(
             cluster_id=self._cluster_id,
-            controller_id=self._node_id,
-            brokers=[
-                _Broker(node_id=self._node_id, host=listener.advertised_host, port=listener.advertised_port)
-            ],
+            controller_id=brokers.controller,
+            brokers=[_Broker(**endpoint._asdict()) for endpoint in brokers.endpoints.values()],
         )
         wants_operations = request.include_topic_authorized_operations
         asked, image, turn = request.topics, self._image(), this_turn()
@@ -95,7 +95,7 @@ class MetadataHandler:
             )
             for name, topic in image.topics.items():
                 if name in visible:
-                    shared = self._kept(topic) or await self._describe(context, topic)
+                    shared = self._kept(brokers, topic) or await self._describe(brokers, topic)
                     entries.append(self._with_operations(context, shared) if wants_operations else shared)
                 if turn.over():
                     await turn.next()
@@ -103,13 +103,13 @@ class MetadataHandler:
             context.access.used = True  # a request for no topics asks nothing
             if context.api_version < IDS_SINCE and any(item.name is None for item in asked):
                 raise RivvenError("a topic without a name", ErrorCode.INVALID_REQUEST)
-            created: dict[str, TopicView] = {}
+            created: dict[str, Topic] = {}
             for item in asked:
                 entry = self._known(context, image, item)
                 if entry is None:
                     entry = await self._create(context, request, item.name, created)
                 if not isinstance(entry, _Topic):
-                    entry = self._kept(entry) or await self._describe(context, entry)
+                    entry = self._kept(brokers, entry) or await self._describe(brokers, entry)
                     if wants_operations:
                         entry = self._with_operations(context, entry)
                 entries.append(entry)
@@ -141,7 +141,7 @@ class MetadataHandler:
         return topic
 
     async def _create(
-        self, context: RequestContext, request: Any, name: str, created: dict[str, TopicView]
+        self, context: RequestContext, request: Any, name: str, created: dict[str, Topic]
     ) -> Any:
         """A topic made on first mention, or an entry that says why there is none."""
         access = context.access
@@ -157,13 +157,20 @@ class MetadataHandler:
         try:
             topic = created[name] = await self._auto_create(name)
         except RivvenError as error:
-            return _Topic(error_code=error.code, name=name)
+            code = ErrorCode.LEADER_NOT_AVAILABLE if error.code in NO_QUORUM else error.code
+            return _Topic(error_code=code, name=name)
         return topic
 
-    def _kept(self, topic: TopicView) -> SharedTopic | None:
-        """The topic's entry, if neither the topic nor a partition's state has changed since it was made."""
+    def _stamp(self, brokers: Brokers, topic: Topic) -> object:
+        """Everything that the topic's entry depends on."""
+        if topic.rows:
+            return topic.version, brokers.alive, brokers.unlisted
+        return topic.version, self._replicas.version
+
+    def _kept(self, brokers: Brokers, topic: Topic) -> SharedTopic | None:
+        """The topic's entry, if it is still true."""
         kept = self._entries.get(topic.name)
-        return kept[1] if kept is not None and kept[0] == (topic.version, self._replicas.version) else None
+        return kept[1] if kept is not None and kept[0] == self._stamp(brokers, topic) else None
 
     @staticmethod
     def _with_operations(context: RequestContext, shared: SharedTopic) -> Any:
@@ -171,36 +178,16 @@ class MetadataHandler:
         assert name is not None
         return shared.with_operations(context.access.authorized_operations(ResourceType.TOPIC, name))
 
-    async def _describe(self, context: RequestContext, topic: TopicView) -> SharedTopic:
+    async def _describe(self, brokers: Brokers, topic: Topic) -> SharedTopic:
         """The topic's entry, made anew and shared between answers from now on."""
-        node, turn = self._node_id, this_turn()
-        stamp = (topic.version, self._replicas.version)
+        stamp, turn = self._stamp(brokers, topic), this_turn()
         entry = _Topic(name=topic.name, topic_id=topic.topic_id, is_internal=topic.internal)
-        hosted = self._replicas.partitions_of(topic.name)
         for index in range(topic.partitions):
             if turn.over():
                 await turn.next()
-            partition = hosted[index] if index < len(hosted) else None
-            if partition is not None and partition.online:
-                entry.partitions.append(
-                    _Partition(
-                        partition_index=index,
-                        leader_id=node,
-                        leader_epoch=partition.leader_epoch,
-                        replica_nodes=[node],
-                        isr_nodes=[node],
-                    )
-                )
-            else:
-                entry.partitions.append(
-                    _Partition(
-                        error_code=ErrorCode.LEADER_NOT_AVAILABLE,
-                        partition_index=index,
-                        leader_id=-1,
-                        replica_nodes=[node],
-                        offline_replicas=[node] if partition is not None else [],
-                    )
-                )
+            entry.partitions.append(
+                brokers.describe(_Partition(partition_index=index), topic, self._replicas)
+            )
         if len(self._entries) > 2 * len(self._image().topics) + 16:
             self._entries = {}
         shared = SharedTopic(entry)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from rivven.api.context import RequestContext
@@ -9,8 +10,9 @@ from rivven.api.fetch import check_leader_epoch
 from rivven.api.rules import Split
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
+from rivven.cluster.waiting import FetchWaiter
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -22,6 +24,13 @@ LATEST_TIERED = -5
 
 _SPECIAL_SINCE = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9}
 """Special timestamps and the version that introduced each."""
+
+NOT_AVAILABLE_SINCE = 5
+"""The first version that knows OFFSET_NOT_AVAILABLE (KIP-207)."""
+
+NEW_LEADER_SECONDS = 1.0
+"""How long one request waits for new leaders to learn their high watermarks. They need one fetch of each
+follower."""
 
 _Offset = m.ListOffsetsResponse.ListOffsetsPartitionResponse
 _OffsetTopic = m.ListOffsetsResponse.ListOffsetsTopicResponse
@@ -60,6 +69,7 @@ class OffsetHandlers:
     async def list_offsets(self, context: RequestContext, request: Any) -> Any:
         """One entry per partition; a time beyond the last record answers offset -1 without an error."""
         response, turn = m.ListOffsetsResponse(), this_turn()
+        deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
         for topic in request.topics:
             seen: set[int] = set()
             entries = []
@@ -72,9 +82,16 @@ class OffsetHandlers:
                     seen.add(asked.partition_index)
                     partition = self._find(topic.name, asked.partition_index)
                     check_leader_epoch(partition, asked.current_leader_epoch)
+                    if asked.timestamp not in (EARLIEST, EARLIEST_LOCAL):
+                        await wait_for_high_watermark(partition, deadline)
                     await self._look_up(partition, asked.timestamp, context.api_version, entry)
                 except RivvenError as error:
                     entry.error_code = error.code
+                    if (
+                        error.code is ErrorCode.LEADER_NOT_AVAILABLE
+                        and context.api_version >= NOT_AVAILABLE_SINCE
+                    ):
+                        entry.error_code = ErrorCode.OFFSET_NOT_AVAILABLE
                 if turn.over():
                     await turn.next()
             response.topics.append(_OffsetTopic(name=topic.name, partitions=entries))
@@ -93,7 +110,8 @@ class OffsetHandlers:
                     check_leader_epoch(partition, asked.current_leader_epoch)
                     epoch, end = partition.log.epoch_end_offset(asked.leader_epoch)
                     if epoch == partition.leader_epoch:
-                        end = min(end, partition.high_watermark)
+                        # A consumer may be ahead of a new leader's high watermark, and has lost nothing.
+                        end = min(end, max(partition.high_watermark, partition.epoch_start))
                     entry.leader_epoch, entry.end_offset = epoch, end
                 except RivvenError as error:
                     entry.error_code = error.code
@@ -103,9 +121,7 @@ class OffsetHandlers:
         return response
 
     def _find(self, topic: str, index: int) -> Partition:
-        partition = self._replicas.partition(topic, index)
-        if partition is None:
-            raise UnknownTopicOrPartition()
+        partition = self._replicas.leader(topic, index)
         partition.check_online()
         return partition
 
@@ -130,3 +146,25 @@ class OffsetHandlers:
             )
             if found is not None:
                 entry.offset, entry.timestamp, entry.leader_epoch = found
+
+
+async def wait_for_high_watermark(partition: Partition, deadline: float) -> None:
+    """Wait until a new leader's high watermark cannot be lower than the one its predecessor told.
+
+    Raises LEADER_NOT_AVAILABLE at the deadline, which is a time of the event loop.
+    """
+    if partition.high_watermark >= partition.epoch_start:
+        return
+    waiter = FetchWaiter()
+    partition.add_fetch_waiter(waiter)
+    try:
+        async with asyncio.timeout_at(deadline):
+            while partition.leads and partition.high_watermark < partition.epoch_start:
+                await waiter.arm()
+    except TimeoutError:
+        raise RivvenError("the new leader waits for its followers", ErrorCode.LEADER_NOT_AVAILABLE) from None
+    finally:
+        partition.remove_fetch_waiter(waiter)
+        this_turn().again()
+    if not partition.leads:
+        raise RivvenError("the leadership has moved", ErrorCode.NOT_LEADER_OR_FOLLOWER)

@@ -15,10 +15,11 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Split
+from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
-from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
 from rivven.log.workers import WorkerPool
 from rivven.log.writer import Appended
 from rivven.protocol import messages as m
@@ -86,7 +87,7 @@ class _Pending:
 
 
 class ProduceHandler:
-    """Handles Produce 3-11."""
+    """Handles Produce 3-11. A single node has no `topology`."""
 
     def __init__(
         self,
@@ -95,7 +96,9 @@ class ProduceHandler:
         tasks: Tasks,
         produced: Callable[[int, int], None],
         limits: RecordLimits = NO_LIMITS,
+        topology: Topology | None = None,
     ) -> None:
+        self._topology = topology
         self._limits = limits if limits.any else None
         self._produced = produced
         self._replicas = replicas
@@ -107,6 +110,8 @@ class ProduceHandler:
         """Begin every partition's append; `respond` gets the response, or None for acks=0."""
         acks = request.acks
         response = m.ProduceResponse()
+        if self._topology is not None and acks:
+            respond = partial(_respond_with_leaders, self._topology, context, respond)
         pending = _Pending(response, respond, silent=acks == 0)
         for topic in request.topic_data:
             entries: list[Any] = []
@@ -130,12 +135,12 @@ class ProduceHandler:
     ) -> None:
         if acks not in (-1, 0, 1):
             raise RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
-        partition = self._replicas.partition(topic, data.index)
-        if partition is None:
-            raise UnknownTopicOrPartition()
+        partition = self._replicas.leader(topic, data.index)
         if self._replicas.is_internal(topic):
             raise RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
+        if self._topology is not None and acks == -1:
+            partition.check_replicas()
         config = partition.log.config
         records = data.records
         if records is None:
@@ -232,7 +237,10 @@ class ProduceHandler:
             del pending.entries[id(entry)]
             pending.finish_one()
 
-        partition.when_committed(appended.last_offset, committed)
+        if acks == 1:
+            partition.when_stored(appended.last_offset, committed)
+        else:
+            partition.when_committed(appended.last_offset, committed)
 
     @staticmethod
     def _refuse(
@@ -243,6 +251,16 @@ class ProduceHandler:
             context.session.closing = f"produce with acks=0 failed: {error.code.name}"
         del pending.entries[id(entry)]
         pending.finish_one()
+
+
+def _respond_with_leaders(
+    topology: Topology, context: RequestContext, respond: Callable[[Any], None], response: Any
+) -> None:
+    for topic in response.responses:
+        for entry in topic.partition_responses:
+            if entry.error_code in LEADER_MOVED:
+                topology.name_leader(response, entry, topic.name, entry.index, context.session.listener)
+    respond(response)
 
 
 def _succeed(entry: Any, appended: Appended, partition: Partition) -> None:

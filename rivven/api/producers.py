@@ -6,10 +6,11 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter, Split
+from rivven.api.topology import NO_QUORUM
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -63,7 +64,13 @@ class ProducerHandlers:
         if (request.producer_id == NONE) != (request.producer_epoch == NONE):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
         # Without transactions an old id (KIP-360) is not continued: a new one is always right.
-        producer_id = await self._metadata.next_producer_id()
+        try:
+            producer_id = await self._metadata.next_producer_id()
+        except RivvenError as error:
+            if error.code not in NO_QUORUM:
+                raise
+            # All producers try again after this code, and some give up at the others.
+            return init_producer_id_failed(request, version, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         return m.InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
 
     async def describe_producers(self, context: RequestContext, request: Any) -> Any:
@@ -84,9 +91,7 @@ class ProducerHandlers:
         return response
 
     def _producers(self, topic: str, index: int) -> list[Any]:
-        partition = self._replicas.partition(topic, index)
-        if partition is None:
-            raise UnknownTopicOrPartition("there is no such partition")
+        partition = self._replicas.readable(topic, index)
         partition.check_online()
         return [
             _Producer(

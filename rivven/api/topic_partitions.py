@@ -10,6 +10,7 @@ from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.metadata import Topics
 from rivven.api.rules import Filter
+from rivven.api.topology import Brokers, Topology
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
@@ -41,8 +42,8 @@ def describe_topic_partitions_failed(request: Any, _version: int, code: ErrorCod
 class TopicPartitionsHandler:
     """Handles DescribeTopicPartitions 0."""
 
-    def __init__(self, node_id: int, image: Callable[[], Topics], replicas: Replicas) -> None:
-        self._node_id = node_id
+    def __init__(self, topology: Topology, image: Callable[[], Topics], replicas: Replicas) -> None:
+        self._topology = topology
         self._image = image
         self._replicas = replicas
 
@@ -56,7 +57,7 @@ class TopicPartitionsHandler:
                 raise InvalidRequest("the cursor's partition is negative")
         room = max(1, min(request.response_partition_limit, PARTITIONS_PER_ANSWER_MAX))
         response, turn = m.DescribeTopicPartitionsResponse(), this_turn()
-        topics = self._image().topics
+        topics, brokers = self._image().topics, self._topology.brokers(context.session.listener)
         before = None
         for name in await self._names(context, request, topics):
             if turn.over():
@@ -73,7 +74,7 @@ class TopicPartitionsHandler:
                 continue
             first = start_index if name == start_name else 0
             last = min(topic.partitions, first + room)
-            response.topics.append(self._described(context, topic, first, last))
+            response.topics.append(self._described(context, brokers, topic, first, last))
             room -= max(0, last - first)
             if last < topic.partitions:
                 response.next_cursor = _Cursor(topic_name=name, partition_index=last)
@@ -96,34 +97,20 @@ class TopicPartitionsHandler:
             return ErrorCode.INVALID_TOPIC_EXCEPTION
         return topics.get(name) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def _described(self, context: RequestContext, topic: Topic, first: int, last: int) -> Any:
+    def _described(
+        self, context: RequestContext, brokers: Brokers, topic: Topic, first: int, last: int
+    ) -> Any:
         return _Topic(
             name=topic.name,
             topic_id=topic.topic_id,
             is_internal=topic.internal,
-            partitions=[self._partition(topic.name, index) for index in range(first, last)],
+            partitions=[self._partition(brokers, topic, index) for index in range(first, last)],
             topic_authorized_operations=context.access.authorized_operations(ResourceType.TOPIC, topic.name),
         )
 
-    def _partition(self, topic: str, index: int) -> Any:
-        node = self._node_id
-        partition = self._replicas.partition(topic, index)
-        if partition is None or not partition.online:
-            return _Partition(
-                error_code=ErrorCode.LEADER_NOT_AVAILABLE,
-                partition_index=index,
-                leader_id=-1,
-                replica_nodes=[node],
-                eligible_leader_replicas=[],  # It is nullable, but the Java client does not check for null.
-                last_known_elr=[],
-                offline_replicas=[node],
-            )
-        return _Partition(
-            partition_index=index,
-            leader_id=node,
-            leader_epoch=partition.leader_epoch,
-            replica_nodes=[node],
-            isr_nodes=[node],
-            eligible_leader_replicas=[],
-            last_known_elr=[],
-        )
+    def _partition(self, brokers: Brokers, topic: Topic, index: int) -> Any:
+        # Both lists of eligible leaders are nullable, but the Java client does not check for null.
+        entry = brokers.describe(_Partition(partition_index=index, last_known_elr=[]), topic, self._replicas)
+        synced = topic.rows[index].synced if topic.rows else ()
+        entry.eligible_leader_replicas = [node for node in synced if node not in entry.isr_nodes]
+        return entry

@@ -5,17 +5,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
+from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.rules import Filter, Split
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
 from rivven.cluster.metadata.topics import Topic, TopicsView
+from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -156,7 +159,7 @@ class TopicHandlers:
         if current is None:
             return UnknownTopicOrPartition("the topic was deleted")
         try:
-            await self._replicas.ensure(current)
+            await wait_for_partitions(self._replicas, current)
         except RivvenError as error:
             return error
         if topic.topic_id not in self._metadata.image.topics_by_id:
@@ -177,7 +180,7 @@ class TopicHandlers:
             result.topic_config_error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             return result
         result.num_partitions = topic.partitions
-        result.replication_factor = 1
+        result.replication_factor = len(topic.rows[0].target) if topic.rows else 1
         result.configs = [
             _CreatedConfig(
                 name=entry.setting.name,
@@ -280,31 +283,38 @@ class TopicHandlers:
     async def delete_records(self, context: RequestContext, request: Any) -> Any:
         """Advance the log start offsets, and answer with the new one of each partition."""
         response, turn = m.DeleteRecordsResponse(), this_turn()
+        deadline = asyncio.get_running_loop().time() + request.timeout_ms / 1000
+        replicated: list[tuple[Partition, Any]] = []
         for topic in request.topics:
             entries = []
             for asked in topic.partitions:
                 entry = _Shrunk(partition_index=asked.partition_index, low_watermark=NO_LOW_WATERMARK)
                 entries.append(entry)
                 try:
-                    entry.low_watermark = await self._shrink(topic.name, asked.partition_index, asked.offset)
+                    partition = self._replicas.leader(topic.name, asked.partition_index)
+                    entry.low_watermark = await self._shrink(partition, asked.offset, deadline)
+                    if partition.row is not None:
+                        replicated.append((partition, entry))
                 except RivvenError as error:
                     entry.error_code = error.code
                 if turn.over():
                     await turn.next()
             response.topics.append(_ShrunkTopic(name=topic.name, partitions=entries))
+        for partition, entry in replicated:
+            if code := await _deleted_by_followers(partition, entry.low_watermark, deadline):
+                entry.error_code, entry.low_watermark = code, NO_LOW_WATERMARK
+            await turn.after_command()
         return response
 
-    async def _shrink(self, name: str, index: int, offset: int) -> int:
-        partition = self._replicas.partition(name, index)
-        if partition is None:
-            raise UnknownTopicOrPartition("there is no such partition")
-        if self._replicas.is_internal(name):
+    async def _shrink(self, partition: Partition, offset: int, deadline: float) -> int:
+        if self._replicas.is_internal(partition.topic_name):
             raise RivvenError("records of the broker's own topics stay", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
         if partition.log.config.compacted and not partition.log.config.deletes:
             raise RivvenError(
                 "cleanup.policy of the topic does not delete records", ErrorCode.POLICY_VIOLATION
             )
+        await wait_for_high_watermark(partition, deadline)
         if offset == HIGH_WATERMARK:
             offset = partition.high_watermark
         if not 0 <= offset <= partition.high_watermark:
@@ -312,6 +322,28 @@ class TopicHandlers:
         if offset <= partition.log_start_offset:
             return partition.log_start_offset
         return await delete_records_before(partition.log, offset)
+
+
+async def wait_for_partitions(replicas: Replicas, topic: Topic) -> None:
+    """Wait until this node's partitions are as the committed topic says. Only a single node raises: in a
+    cluster the change stands, and other copies take the place of one that has failed."""
+    try:
+        await replicas.ensure(topic)
+    except RivvenError:
+        if not topic.rows:
+            raise
+
+
+async def _deleted_by_followers(partition: Partition, offset: int, deadline: float) -> ErrorCode:
+    """Until the followers have deleted the records too, a change of leader would bring them back."""
+    try:
+        async with asyncio.timeout_at(deadline):
+            await partition.wait_log_start(offset)
+    except TimeoutError:
+        return ErrorCode.REQUEST_TIMED_OUT
+    except RivvenError as error:
+        return error.code
+    return ErrorCode.NONE
 
 
 async def _by_name(turn: TimeSlice, items: list[Any]) -> tuple[list[Any], list[str]]:

@@ -8,6 +8,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
+from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
@@ -24,24 +25,31 @@ async def open_groups(
     count = metadata.static_broker_values["offsets.topic.num.partitions"]
     assert isinstance(count, int)
     topic = await metadata.create_internal_topic(GROUP_TOPIC, count, GROUP_TOPIC_CONFIGS)
-    await replicas.ensure(topic)
-
-    def open_store(index: int) -> Any:
-        partition = replicas.partition(GROUP_TOPIC, index)
-        assert partition is not None
-        return partition
-
+    if not topic.rows:
+        await replicas.ensure(topic)
     groups = GroupCoordinator(
         topic.partitions,
-        open_store,
+        None if topic.rows else lambda index: replicas.leader(GROUP_TOPIC, index),
         group_settings(metadata.static_broker_values),
         clock,
         tasks,
         lambda name: name in metadata.image.topics,
     )
     groups.start()
+    if topic.rows:
+        _follow_roles(replicas, groups)
     _forget_offsets_of_deleted_topics(metadata, groups, tasks)
     return groups
+
+
+def _follow_roles(replicas: Replicas, groups: GroupCoordinator) -> None:
+    def changed(partition: Partition) -> None:
+        if partition.topic_name == GROUP_TOPIC:
+            groups.follow_role(partition)
+
+    replicas.on_role.append(changed)
+    for partition in replicas.partitions_of(GROUP_TOPIC):
+        groups.follow_role(partition)
 
 
 def _forget_offsets_of_deleted_topics(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING
 
 from rivven.api.acls import AclHandlers
 from rivven.api.audited import first_mention
@@ -25,13 +26,15 @@ from rivven.api.produce import ProduceHandler
 from rivven.api.producers import ProducerHandlers
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.topic_partitions import TopicPartitionsHandler
-from rivven.api.topics import TopicHandlers
+from rivven.api.topics import TopicHandlers, wait_for_partitions
+from rivven.api.topology import Topology
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.replicas import Replicas, TopicView
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.service import GroupCoordinator
@@ -42,6 +45,9 @@ from rivven.protocol.api import API_RANGES
 from rivven.protocol.versions import ApiVersionsAnswers
 from rivven.records.limits import RecordLimits
 from rivven.telemetry import Metrics
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership
 
 METADATA_VERSION = 25
 """The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
@@ -68,11 +74,12 @@ def build_handlers(
     trail: AuditTrail,
     key_names: KeyNames | None,
     facts: Callable[[], Sequence[ConfigEntry]],
+    membership: Membership | None = None,
 ) -> HandlerSet:
     """The handlers of the API table."""
     broker = metadata.static_broker_values
-    fetch_bytes_max = broker["fetch.max.bytes"]
-    assert isinstance(fetch_bytes_max, int)
+    topology = Topology(metadata.node_id, lambda: metadata.image, membership)
+    in_cluster = None if membership is None else topology
     auto_create = _auto_create(metadata, replicas, trail) if broker["auto.create.topics.enable"] else None
     encryption = EncryptionRule(key_names)
     configs = ConfigHandlers(metadata, replicas, explicit, encryption, facts)
@@ -86,37 +93,46 @@ def build_handlers(
             )
         ),
         authentication=AuthenticationHandlers(admission, clock, metrics),
-        produce=ProduceHandler(replicas, workers, tasks, metrics.produced, record_limits),
-        fetch=FetchHandler(
-            replicas,
-            lambda: metadata.image.topics_by_id,
-            FetchSessions(lambda: int.from_bytes(os.urandom(4), "big") >> 1),
-            responses,
-            fetch_bytes_max,
-            metrics,
-        ),
+        produce=ProduceHandler(replicas, workers, tasks, metrics.produced, record_limits, in_cluster),
+        fetch=_fetch_handler(metadata, replicas, responses, metrics, in_cluster),
         offsets=OffsetHandlers(replicas),
         metadata=MetadataHandler(
-            metadata.node_id,
-            metadata.image.cluster_id,
-            lambda: metadata.image.view(),
-            replicas,
-            auto_create,
+            topology, metadata.image.cluster_id, lambda: metadata.image.view(), replicas, auto_create
         ),
-        find_coordinator=FindCoordinatorHandler(metadata.node_id),
+        find_coordinator=FindCoordinatorHandler(topology),
         groups=GroupHandlers(groups),
         group_admin=GroupAdminHandlers(groups),
-        group_offsets=GroupOffsetHandlers(groups, lambda topic: len(replicas.partitions_of(topic))),
+        group_offsets=GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name)),
         topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption),
         configs=configs,
         acls=AclHandlers(metadata, enabled=acls_enforced),
         credentials=credentials,
         tokens=_token_handlers(metadata, tokens),
-        cluster=ClusterHandlers(metadata.node_id, metadata.image.cluster_id, replicas, disk),
+        cluster=ClusterHandlers(topology, metadata.image.cluster_id, replicas, disk),
         producers=ProducerHandlers(metadata, replicas),
         quotas=QuotaHandlers(metadata),
-        topic_partitions=TopicPartitionsHandler(metadata.node_id, lambda: metadata.image.view(), replicas),
+        topic_partitions=TopicPartitionsHandler(topology, lambda: metadata.image.view(), replicas),
     )
+
+
+def _fetch_handler(
+    metadata: MetadataService,
+    replicas: Replicas,
+    responses: MemoryBudget,
+    metrics: Metrics,
+    topology: Topology | None,
+) -> FetchHandler:
+    bytes_max = metadata.static_broker_values["fetch.max.bytes"]
+    assert isinstance(bytes_max, int)
+    sessions = FetchSessions(lambda: int.from_bytes(os.urandom(4), "big") >> 1)
+    return FetchHandler(
+        replicas, lambda: metadata.image.topics_by_id, sessions, responses, bytes_max, metrics, topology
+    )
+
+
+def _partition_count(metadata: MetadataService, name: str) -> int:
+    topic = metadata.image.topics.get(name)
+    return 0 if topic is None else topic.partitions
 
 
 def _token_handlers(metadata: MetadataService, tokens: TokenService) -> DelegationTokenHandlers:
@@ -133,17 +149,17 @@ def _token_handlers(metadata: MetadataService, tokens: TokenService) -> Delegati
 def _auto_create(metadata: MetadataService, replicas: Replicas, trail: AuditTrail) -> AutoCreate:
     """Topics made on first mention, with the broker's defaults; audited before and after."""
 
-    async def create(name: str) -> TopicView:
+    async def create(name: str) -> Topic:
         await trail.intent(first_mention(name, INTENT))
         try:
-            topic: TopicView = await metadata.create_default_topic(name)
+            topic = await metadata.create_default_topic(name)
         except RivvenError as error:
             existing = metadata.image.topics.get(name)
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS or existing is None:
                 trail.event(first_mention(name, FAILURE, error.code.name))
                 raise
             topic = existing  # Another request created it first, which is just as good.
-        await replicas.ensure(topic)
+        await wait_for_partitions(replicas, topic)
         trail.event(first_mention(name, SUCCESS))
         return topic
 

@@ -204,9 +204,9 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         name="unclean.leader.election.enable",
         type=Kind.BOOLEAN,
         default=False,
-        choices=("false",),
         synonym="unclean.leader.election.enable",
-        doc="A replica that lacks acknowledged records never leads; false is the only value.",
+        doc="Whether a replica that is not in sync may lead when no other is alive. The acknowledged records "
+        "that it lacks are then lost.",
     ),
 )
 

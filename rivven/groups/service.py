@@ -3,7 +3,7 @@
 It finds the machine of a group, loads machines at start, and asks them from time to time to expire offsets.
 It decides nothing about groups. It raises only errors that clients of a coordinator know:
 COORDINATOR_LOAD_IN_PROGRESS (14) while a shard loads, COORDINATOR_NOT_AVAILABLE (15) when it cannot be
-served.
+served, and NOT_COORDINATOR (16) when this node does not lead its partition.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from rivven.clock import Clock
+from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.groups.commands import (
@@ -30,6 +31,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.journal import PartitionJournal, PartitionStore
 from rivven.groups.settings import GroupSettings
 from rivven.groups.sharding import shard_of
+from rivven.groups.term import Term
 from rivven.machine.runner import Runner
 
 _log = logging.getLogger("rivven.coordinator")
@@ -63,11 +65,19 @@ class CoordinatorUnavailable(RivvenError):
     code = ErrorCode.COORDINATOR_NOT_AVAILABLE
 
 
-class _Shard:
-    __slots__ = ("failed", "failure", "loaded", "runner", "writes_from")
+class NotCoordinator(RivvenError):
+    """This node does not lead the shard's partition; clients look for the coordinator again."""
 
-    def __init__(self, runner: Runner[GroupMachine]) -> None:
+    code = ErrorCode.NOT_COORDINATOR
+
+
+class _Shard:
+    __slots__ = ("failed", "failure", "loaded", "loading", "runner", "store", "writes_from")
+
+    def __init__(self, store: PartitionStore, runner: Runner[GroupMachine]) -> None:
+        self.store = store
         self.runner = runner
+        self.loading: asyncio.Task[None] | None = None
         self.loaded = False
         self.failed = False
         self.failure: Exception | None = None
@@ -86,39 +96,42 @@ class _Shard:
 class GroupCoordinator:
     """Belongs to the event loop.
 
-    `open_store(index)` gives the partition of a shard; `topic_exists` is asked once per topic after loading,
-    so that offsets of topics deleted just before a crash are removed.
+    `open_store(index)` gives the partition of a shard on a single node. In a cluster it is None, and shards
+    come and go with `follow_role`. `topic_exists` is asked once per topic after loading, so that offsets of
+    topics deleted just before a crash are removed.
     """
 
     def __init__(
         self,
         count: int,
-        open_store: Callable[[int], PartitionStore],
+        open_store: Callable[[int], PartitionStore] | None,
         settings: GroupSettings,
         clock: Clock,
         tasks: Tasks,
         topic_exists: Callable[[str], bool],
     ) -> None:
         self._settings = settings
-        self._open_store = open_store
+        self._count = count
         self._clock = clock
         self._tasks = tasks
         self._topic_exists = topic_exists
         self._loaded: asyncio.Task[None] | None = None
-        self._shards: list[_Shard] = []
-        for index in range(count):
-            self._shards.append(_Shard(self._runner(index)))
+        self._closed = False
+        self._shards: dict[int, _Shard] = {}
+        if open_store is not None:
+            for index, store in enumerate(map(open_store, range(count))):
+                self._shards[index] = _Shard(store, self._runner(store))
 
-    def _runner(self, index: int) -> Runner[GroupMachine]:
+    def _runner(self, store: PartitionStore) -> Runner[GroupMachine]:
         """A shard with nothing in it yet."""
-        journal = PartitionJournal(self._open_store(index), self._clock)
+        journal = PartitionJournal(store, self._clock)
         return Runner(lambda: GroupMachine(self._settings), journal, self._clock, self._tasks)
 
     # -- life ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Begin to load all shards in the background, and to expire offsets."""
-        self._loaded = self._tasks.spawn(self._load_all(), "load group coordinator")
+        self._loaded = self._tasks.spawn(self._load_all(self._shards.copy()), "load group coordinator")
         self._tasks.spawn(self._expire_forever(), "expire committed offsets")
 
     async def wait_loaded(self) -> None:
@@ -128,15 +141,36 @@ class GroupCoordinator:
 
     async def close(self) -> None:
         """Answer waiting requests and make the rest durable. The owner cancels the background tasks."""
-        for shard in self._shards:
+        self._closed = True
+        for shard in self._shards.values():
+            if isinstance(shard.store, Term):
+                shard.store.end()  # The followers may be gone already.
             if shard.loaded:
                 shard.failed = True
                 await shard.runner.close()
 
-    async def _load_all(self) -> None:
-        for index, shard in enumerate(self._shards):
+    def follow_role(self, partition: Partition) -> None:
+        """Stop the shard of a term that is over, and load it from the log if this node leads now."""
+        if self._closed:
+            return
+        index = partition.index
+        if (old := self._shards.get(index)) is not None:
+            assert isinstance(old.store, Term) and old.loading is not None
+            if old.store.current:
+                return
+            del self._shards[index]
+            old.failed = True
+            old.loading.cancel()
+            old.store.end()
+            self._tasks.spawn(old.runner.close(), f"stop group shard {index}")
+        if partition.leads:
+            term = Term(partition, lambda: self.follow_role(partition))
+            shard = self._shards[index] = _Shard(term, self._runner(term))
+            shard.loading = self._tasks.spawn(self._load(index, shard), f"load group shard {index}")
+
+    async def _load_all(self, shards: dict[int, _Shard]) -> None:
+        for index, shard in shards.items():
             await self._load(index, shard)
-        self._tasks.spawn(self._load_again(), "load group coordinator again")
 
     async def _load(self, index: int, shard: _Shard) -> None:
         try:
@@ -148,23 +182,16 @@ class GroupCoordinator:
             if str(error) != str(shard.failure):
                 _log.error("cannot load groups from __consumer_offsets-%d: %s", index, error)
             shard.failure = error
+            if shard.failed and isinstance(error, StorageFailed):
+                shard.loading = self._tasks.spawn(self._load_again(index, shard), f"load group shard {index}")
 
-    async def _load_again(self) -> None:
-        """Retry the shards that could not be read, because their keys may become available later."""
-        while True:
-            left = {
-                index: shard
-                for index, shard in enumerate(self._shards)
-                if not shard.loaded and isinstance(shard.failure, StorageFailed)
-            }
-            if not left:
-                return
-            await asyncio.sleep(RELOAD_SECONDS)
-            for index, shard in left.items():
-                shard.runner = self._runner(index)
-                await self._load(index, shard)
-                if shard.loaded:
-                    _log.warning("groups of __consumer_offsets-%d are here again", index)
+    async def _load_again(self, index: int, shard: _Shard) -> None:
+        """Retry a shard that could not be read, because its keys may become available later."""
+        await asyncio.sleep(RELOAD_SECONDS)
+        shard.runner = self._runner(shard.store)
+        await self._load(index, shard)
+        if shard.loaded:
+            _log.warning("groups of __consumer_offsets-%d are here again", index)
 
     async def _forget_missing_topics(self, runner: Runner[GroupMachine]) -> None:
         topics = {topic for table in runner.committed.offsets.values() for topic in table}
@@ -175,28 +202,33 @@ class GroupCoordinator:
     # -- groups ----------------------------------------------------------------------------------------------
 
     async def submit(self, command: Any) -> Any:
-        """The reply of the machine of `command.group_id`. Raises RivvenError with 14 or 15."""
-        return await self._ask(self._shard(command.group_id), command)
+        """The reply of the machine of `command.group_id`. Raises RivvenError with 14, 15 or 16."""
+        try:
+            return await self._ask(self._shard(command.group_id), command)
+        except CoordinatorUnavailable:
+            self._shard(command.group_id)  # This raises if the shard has moved while the command waited.
+            raise
 
     def committed_offsets(self, group_id: str) -> OffsetTable:
         """Durable offsets by topic and partition, empty for an unknown group; not to be changed.
 
-        Raises RivvenError with 14 or 15.
+        Raises RivvenError with 14, 15 or 16.
         """
         return self._shard(group_id).check().committed.offsets_of(group_id)
 
     async def list_groups(self) -> list[GroupListing]:
         """Every group of this node. Raises RivvenError with 14 or 15 when any shard cannot answer."""
         listed: list[GroupListing] = []
-        for shard in self._shards:
+        shards = list(self._shards.values())
+        for shard in shards:
             shard.check()
-        for shard in self._shards:
+        for shard in shards:
             listed += await self._ask(shard, ListGroups())
         return listed
 
     async def topics_deleted(self, topics: frozenset[str]) -> None:
         """Remove all offsets of topics that are gone. Shards that still load do so themselves afterwards."""
-        for shard in self._shards:
+        for shard in list(self._shards.values()):
             if shard.loaded and not shard.failed:
                 try:
                     await _forget(shard.runner, topics)
@@ -204,13 +236,18 @@ class GroupCoordinator:
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
 
     def _shard(self, group_id: str) -> _Shard:
-        return self._shards[shard_of(group_id, len(self._shards))]
+        shard = self._shards.get(shard_of(group_id, self._count))
+        if shard is None:
+            raise NotCoordinator("another broker coordinates this group")
+        return shard
 
     async def _ask(self, shard: _Shard, command: Any) -> Any:
         runner = shard.check()
         if isinstance(command, _WRITERS) and self._clock.monotonic() < shard.writes_from:
             raise CoordinatorUnavailable("the group coordinator is not available")
         try:
+            if isinstance(shard.store, Term) and isinstance(command, _WRITERS):
+                shard.store.partition.check_replicas()  # A refusal by the journal would end all rebalances.
             return await runner.submit(command)
         except RivvenError as error:
             if error.code is ErrorCode.KAFKA_STORAGE_ERROR:
@@ -228,7 +265,7 @@ class GroupCoordinator:
     async def expire(self) -> int:
         """Expire offsets and empty groups once, in all shards; returns the number of offsets removed."""
         count = 0
-        for shard in self._shards:
+        for shard in list(self._shards.values()):
             if not shard.loaded or shard.failed:
                 continue
             for group_ids in _slices(shard.runner.committed):

@@ -74,8 +74,10 @@ class BrokerLayers(Struct, frozen=True):
             yield Synonym(name, self.cluster[name], ConfigSource.DYNAMIC_DEFAULT_BROKER)
         if name in self.explicit:
             yield Synonym(name, setting.format(self.static[name]), ConfigSource.STATIC_BROKER)
-        if setting.default is not None:
-            yield Synonym(name, setting.format(setting.default), ConfigSource.DEFAULT)
+        # Some defaults are different in a cluster.
+        default = setting.default if name in self.explicit else self.static.get(name, setting.default)
+        if default is not None:
+            yield Synonym(name, setting.format(default), ConfigSource.DEFAULT)
 
 
 def topic_entries(

@@ -14,6 +14,7 @@ from rivven.api.encryption_rule import EncryptionRule, KeyNames
 from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
+from rivven.api.topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
 from rivven.cluster.metadata.image import MetadataImage
@@ -23,7 +24,7 @@ from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.broker_settings import broker_defaults
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.tasks import Tasks
-from rivven.errors import OffsetOutOfRange, RivvenError, StorageFailed
+from rivven.errors import OffsetOutOfRange, RivvenError, StorageFailed, UnknownTopicOrPartition
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.users import Users
 from rivven.log.producers import ProducerEntry, SentBatch
@@ -70,7 +71,8 @@ class CountingPartition:
         self.index = index
         self.log = CountingLog(config)
         self.high_watermark = 0
-        self.leader_epoch = 0
+        self.leader_epoch = self.epoch_start = 0
+        self.row = None
         self.online = True
 
     @property
@@ -94,6 +96,13 @@ class CountingReplicas:
     def partition(self, topic: str, index: int) -> CountingPartition | None:
         partitions = self.hosted.get(topic, (None, False, []))[2]
         return partitions[index] if 0 <= index < len(partitions) else None
+
+    def leader(self, topic: str, index: int) -> CountingPartition:
+        if (partition := self.partition(topic, index)) is None:
+            raise UnknownTopicOrPartition("there is no such partition")
+        return partition
+
+    readable = leader
 
     def partitions_of(self, topic: str) -> list[CountingPartition]:
         return self.hosted.get(topic, (None, False, []))[2]
@@ -154,6 +163,7 @@ class World:
         )
         self.explicit = frozenset(broker)
         self.replicas: Any = CountingReplicas(self.metadata)
+        self.membership: Any = None
         self.disk = Disk()
         self.acl_enabled = True
         self.key_names: KeyNames | None = None
@@ -181,9 +191,10 @@ class World:
         acl = acls.AclHandlers(metadata, self.acl_enabled)
         self.users = Users(DynamicUsers(lambda: metadata.image))
         credential = credentials.CredentialHandlers(metadata, self.users, min_iterations=4096)
-        cluster = cluster_admin.ClusterHandlers(NODE, metadata.image.cluster_id, replicas, self.disk)
+        topology = Topology(NODE, lambda: metadata.image, self.membership)
+        cluster = cluster_admin.ClusterHandlers(topology, metadata.image.cluster_id, replicas, self.disk)
         producer = producers.ProducerHandlers(metadata, replicas)
-        pages = topic_partitions.TopicPartitionsHandler(NODE, lambda: metadata.image, replicas)
+        pages = topic_partitions.TopicPartitionsHandler(topology, lambda: metadata.image, replicas)
         return [
             Row(ApiKey.CREATE_TOPICS, topics.CREATE_TOPICS_RULES, topic.create_topics),
             Row(

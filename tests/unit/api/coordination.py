@@ -9,7 +9,9 @@ from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.gate import Gate
 from rivven.api.session import ListenerInfo, Session
 from rivven.api.table import Row, Table
+from rivven.api.topology import Topology
 from rivven.clock import SystemClock
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
@@ -75,7 +77,7 @@ class Coordination:
         return self
 
     def _rows(self) -> list[Row]:
-        find = groups.FindCoordinatorHandler(NODE)
+        find = groups.FindCoordinatorHandler(Topology(NODE, MetadataImage))
         member = groups.GroupHandlers(self.coordinator)
         admin = groups.GroupAdminHandlers(self.coordinator)
         offsets = group_offsets.GroupOffsetHandlers(self.coordinator, lambda topic: TOPICS.get(topic, 0))

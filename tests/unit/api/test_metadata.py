@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 
 from rivven.api.metadata import MetadataHandler
+from rivven.api.topology import Topology
 from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
@@ -38,7 +40,13 @@ class Asked:
     ) -> list[Any]:
         handler = self.__dict__.setdefault(
             "handler",
-            MetadataHandler(1, "cluster", lambda: self.plane.image, self.plane.replicas, self.auto_create),
+            MetadataHandler(
+                Topology(1, MetadataImage),
+                "cluster",
+                lambda: self.plane.image,
+                self.plane.replicas,
+                self.auto_create,
+            ),
         )
         request = m.MetadataRequest(
             topics=[m.MetadataRequest.MetadataRequestTopic(name=name) for name in names],
@@ -104,7 +112,9 @@ async def test_an_answer_is_about_one_moment(world: World, named: bool) -> None:
         await world.topic(name)
     world.replicas.version = 0
     image = world.metadata.image
-    handler = MetadataHandler(NODE, "cluster", lambda: image.view(), world.replicas, None)
+    handler = MetadataHandler(
+        Topology(NODE, lambda: image), "cluster", lambda: image.view(), world.replicas, None
+    )
     topics = [m.MetadataRequest.MetadataRequestTopic(name=name) for name in [*before, "later"]]
     Scheduler(seconds=0).begin()
     request = m.MetadataRequest(topics=topics if named else None)

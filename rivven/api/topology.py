@@ -1,0 +1,155 @@
+"""What clients are told about brokers and about the replicas of partitions.
+
+In a cluster this comes from the committed metadata, so all nodes say the same. A single node has neither
+nodes nor rows there, and describes itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rivven.api.session import ListenerInfo
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.rows import NO_LEADER, Row, without
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.errors import ErrorCode
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership
+
+LEADER_MOVED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
+"""The errors that come with the name of the leader (KIP-951)."""
+
+NO_QUORUM = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT})
+"""How a change of the metadata fails while it has no leader. Only administrative clients expect these."""
+
+
+class Endpoint(NamedTuple):
+    """A broker's address on one listener. The fields have the names that the messages use."""
+
+    node_id: int
+    host: str
+    port: int
+    rack: str | None
+
+
+class Brokers(NamedTuple):
+    """The brokers at one moment, as the clients of one listener see them."""
+
+    node_id: int
+    controller: int
+    endpoints: dict[int, Endpoint]
+    alive: frozenset[int]
+    unlisted: frozenset[int]
+    """Live nodes that have no listener of this name."""
+
+    def describe(self, entry: Any, topic: Topic, replicas: Replicas) -> Any:
+        """Fill in and return a partition's entry of Metadata or DescribeTopicPartitions."""
+        entry.leader_id = NO_LEADER
+        if topic.rows:
+            row = topic.rows[entry.partition_index]
+            if row.leader in self.endpoints:
+                entry.leader_id = row.leader
+            entry.leader_epoch = row.leader_epoch
+            entry.replica_nodes = list(row.replicas)
+            entry.isr_nodes = list(row.in_sync(self.alive))
+            entry.offline_replicas = [
+                node for node in row.replicas if node not in self.alive or node in row.failed
+            ]
+        else:
+            partition = replicas.partition(topic.name, entry.partition_index)
+            entry.replica_nodes = [self.node_id]
+            if partition is not None and partition.online:
+                entry.leader_id, entry.leader_epoch = self.node_id, partition.leader_epoch
+                entry.isr_nodes = [self.node_id]
+            elif partition is not None:
+                entry.offline_replicas = [self.node_id]
+        if entry.leader_id == NO_LEADER:
+            entry.error_code = ErrorCode.LEADER_NOT_AVAILABLE
+        return entry
+
+
+class Topology:
+    """`image` is asked anew each time, because a snapshot replaces it. A single node has no `membership`."""
+
+    def __init__(
+        self, node_id: int, image: Callable[[], MetadataImage], membership: Membership | None = None
+    ) -> None:
+        self.node_id = node_id
+        self.membership = membership
+        self._image = image
+
+    def brokers(self, listener: ListenerInfo) -> Brokers:
+        """The live brokers. Any node takes changes, so this one stands in for a controller that is absent."""
+        nodes = self._image().nodes
+        endpoints = {node: found for node in sorted(nodes.alive) if (found := self.endpoint(node, listener))}
+        controller = NO_LEADER if self.membership is None else self.membership.controller
+        if controller not in endpoints:
+            controller = self.node_id
+            endpoints[controller] = self.own_endpoint(listener)
+        return Brokers(self.node_id, controller, endpoints, nodes.alive, nodes.alive.difference(endpoints))
+
+    def own_endpoint(self, listener: ListenerInfo) -> Endpoint:
+        node = self._image().nodes.by_id.get(self.node_id)
+        rack = None if node is None else node.rack
+        return Endpoint(self.node_id, listener.advertised_host, listener.advertised_port, rack)
+
+    def endpoint(self, node_id: int, listener: ListenerInfo) -> Endpoint | None:
+        """Where a client of this listener reaches a node, if it is alive and has a listener of that name."""
+        if node_id == self.node_id:
+            return self.own_endpoint(listener)
+        node = self._image().nodes.by_id.get(node_id)
+        if node is None or not node.alive or listener.name not in node.endpoints:
+            return None
+        return Endpoint(node_id, *node.endpoints[listener.name], node.rack)
+
+    def rows(self, name: str) -> tuple[Row, ...]:
+        topic = self._image().topics.get(name)
+        return () if topic is None else topic.rows
+
+    def name_leader(self, response: Any, entry: Any, topic: str, index: int, listener: ListenerInfo) -> None:
+        """Add the leader to an entry of Produce or Fetch, which saves the client a Metadata request."""
+        rows = self.rows(topic)
+        if not 0 <= index < len(rows) or (endpoint := self.endpoint(rows[index].leader, listener)) is None:
+            return
+        entry.current_leader = response.LeaderIdAndEpoch(
+            leader_id=endpoint.node_id, leader_epoch=rows[index].leader_epoch
+        )
+        if all(named.node_id != endpoint.node_id for named in response.node_endpoints):
+            response.node_endpoints.append(response.NodeEndpoint(**endpoint._asdict()))
+
+    # -- reading from followers (KIP-392) --------------------------------------------------------------------
+
+    def nearer_than_this(self, rack: str, listener: ListenerInfo) -> list[int]:
+        """The nodes in a client's rack, unless this one is there too."""
+        if not self._informed or self.own_endpoint(listener).rack == rack:
+            return []
+        return [node.node_id for node in self.brokers(listener).endpoints.values() if node.rack == rack]
+
+    def follows_closely(self, partition: Partition) -> bool:
+        """Whether a follower's copy keeps up, so that a consumer that reads it is not left behind."""
+        row = partition.row
+        return (
+            row is not None
+            and self._informed
+            and self.node_id in row.synced
+            and row.leader not in (NO_LEADER, self.node_id)
+        )
+
+    @property
+    def _informed(self) -> bool:
+        """A node that is cut off from the voters cannot know who is still synced."""
+        return self.membership is not None and self.membership.leased
+
+
+def read_replica(partition: Partition, offset: int, near: Collection[int]) -> int:
+    """A synced follower among `near` that has the log up to `offset`, or -1."""
+    row = partition.row
+    assert row is not None
+    for node in without(row.in_sync(near), row.removing):
+        if partition.follower_end(node) >= offset:
+            return node
+    return -1

@@ -1,0 +1,85 @@
+"""One period in which this node leads a partition of `__consumer_offsets`, as a store for a journal.
+
+A shard's memory matches the log only while nobody else has written there and every append has a known
+outcome. The term ends when either is in doubt, and nothing is written through it afterwards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from rivven.cluster.partition import Partition
+from rivven.cluster.waiting import Committed
+from rivven.errors import ErrorCode, RivvenError
+from rivven.log.reading import ReadResult
+
+COMMIT_SECONDS = 5.0
+"""How long an append waits for the followers: Kafka's default of offsets.commit.timeout.ms."""
+
+
+class Term:
+    """A `journal.PartitionStore`. `in_doubt` is called when an append has failed or has taken too long."""
+
+    def __init__(self, partition: Partition, in_doubt: Callable[[], None]) -> None:
+        self.partition = partition
+        self._epoch = partition.leader_epoch
+        self._in_doubt = in_doubt
+        self._appended = False
+        self._ended = False
+        self._waiting: dict[Committed, asyncio.TimerHandle] = {}
+
+    @property
+    def current(self) -> bool:
+        return not self._ended and self.partition.leads and self.partition.leader_epoch == self._epoch
+
+    @property
+    def log_start_offset(self) -> int:
+        return self.partition.log_start_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        return self.partition.log_end_offset
+
+    async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
+        return await self.partition.read_from(offset, max_bytes)
+
+    def append_internal(self, batch: bytearray, now_ms: int) -> int:
+        if not self.current:
+            raise _ended()
+        self.partition.check_replicas()
+        self._appended = True
+        return self.partition.append_internal(batch, now_ms)
+
+    def when_committed(self, last_offset: int, callback: Committed) -> None:
+        if not self._appended:  # Loading waits for the records of earlier terms, however long that takes.
+            self.partition.when_committed(last_offset, callback)
+            return
+        loop = asyncio.get_running_loop()
+
+        def settled(error: RivvenError | None) -> None:
+            if timer := self._waiting.pop(callback, None):
+                timer.cancel()
+                callback(error)
+                if error is not None:
+                    loop.call_soon(self._doubt)
+
+        self._waiting[callback] = loop.call_later(COMMIT_SECONDS, self._doubt)
+        self.partition.when_committed(last_offset, settled)
+
+    def end(self) -> None:
+        """Fail the appends that still wait. They may be committed all the same."""
+        self._ended = True
+        waiting, self._waiting = self._waiting, {}
+        for callback, timer in waiting.items():
+            timer.cancel()
+            callback(_ended())
+
+    def _doubt(self) -> None:
+        if not self._ended:
+            self.end()
+            self._in_doubt()
+
+
+def _ended() -> RivvenError:
+    return RivvenError("the partition has moved, or its followers are slow", ErrorCode.NOT_LEADER_OR_FOLLOWER)
