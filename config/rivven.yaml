@@ -379,6 +379,9 @@ broker:
   # The longest SASL session before a client must authenticate again (KIP-368), or up to a tenth less;
   # 0: no limit. Accepts: at least 0.
   # connections.max.reauth.ms: 0
+  # Copies of a topic created without a factor; give all nodes the same. Not set: 3 in a cluster of
+  # three or more nodes, else 1. Accepts: 1 to 100.
+  # default.replication.factor:
   # How long a token made or renewed by Kafka's APIs 38 and 39 is valid before it must be renewed.
   # Accepts: 1 to 316224000000.
   # delegation.token.expiry.time.ms: 86400000
@@ -475,7 +478,7 @@ broker:
   # replica.lag.time.max.ms: 30000
   # The largest request accepted before authentication. Accepts: at least 1024.
   # sasl.server.max.receive.size: 524288
-  # Default of the topic setting unclean.leader.election.enable. Accepts: one of false.
+  # Default of the topic setting unclean.leader.election.enable.
   # unclean.leader.election.enable: false
 
 # The Admin API.

@@ -361,6 +361,10 @@ ALTER_USER_SCRAM_CREDENTIALS = Audited(
 # -- groups and the cluster ----------------------------------------------------------------------------------
 
 
+def _target(partition: Any) -> str:
+    return "cancel" if partition.replicas is None else ",".join(_shown(partition.replicas, str))
+
+
 DELETE_GROUPS = _each(ResourceType.GROUP, "group_change", "delete")
 OFFSET_DELETE = Audited(
     "group_change",
@@ -379,9 +383,10 @@ OFFSET_DELETE = Audited(
 ELECT_LEADERS = Audited(
     "cluster_change",
     "elect-leaders",
-    lambda request, _version: (
-        [Change(name) for name, _ in _named(request, ResourceType.TOPIC)] or [Change("cluster")]
-    ),
+    lambda request, _version: [
+        Change(name, {"unclean": request.election_type == 1})
+        for name, _ in _named(request, ResourceType.TOPIC) or [("cluster", None)]
+    ],
     lambda request, response, _version: (
         [
             Outcome(_topic(result.topic), _worst(result.partition_result))
@@ -394,13 +399,36 @@ ALTER_PARTITION_REASSIGNMENTS = Audited(
     "cluster_change",
     "reassign",
     lambda request, _version: [
-        Change(name, {"partitions": _shown(topic.partitions, lambda p: str(p.partition_index))})
+        Change(
+            name,
+            {
+                "partitions": _shown(topic.partitions, lambda p: str(p.partition_index)),
+                "replicas": _shown(topic.partitions, _target),
+            },
+        )
         for name, topic in _named(request, ResourceType.TOPIC)
     ],
     lambda _request, response, _version: (
         [Outcome(_topic(result.name), _worst(result.partitions)) for result in response.responses]
         or [Outcome("cluster", int(response.error_code))]
     ),
+)
+UPDATE_FEATURES = Audited(
+    "cluster_change",
+    "upgrade",
+    lambda request, _version: [
+        Change(f"feature:{update.feature}", {"level": update.max_version_level})
+        for update in request.feature_updates
+    ],
+    lambda request, response, _version: [
+        Outcome(f"feature:{update.feature}", int(response.error_code)) for update in request.feature_updates
+    ],
+)
+UNREGISTER_BROKER = Audited(
+    "cluster_change",
+    "remove",
+    lambda request, _version: [Change(f"node:{request.broker_id}")],
+    lambda request, response, _version: [Outcome(f"node:{request.broker_id}", int(response.error_code))],
 )
 
 

@@ -52,7 +52,7 @@ def authenticate_failure(_request: Any, _version: int, code: ErrorCode) -> Any:
 class VersionsHandler:
     """Handles ApiVersions 0-4; versions above are answered by dispatch."""
 
-    def __init__(self, answers: ApiVersionsAnswers) -> None:
+    def __init__(self, answers: Callable[[], ApiVersionsAnswers]) -> None:
         self._answers = answers
 
     async def api_versions(self, context: RequestContext, request: Any) -> Any:
@@ -61,7 +61,7 @@ class VersionsHandler:
         name, software_version = request.client_software_name, request.client_software_version
         if name and is_valid_client_software(name, software_version):
             context.session.client_software = f"{name[:64]}/{software_version[:64]}"
-        return self._answers.answer_to(version, name, software_version)
+        return self._answers().answer_to(version, name, software_version)
 
 
 def versions_failure(_request: Any, _version: int, code: ErrorCode) -> Any:

@@ -20,8 +20,10 @@ from rivven.api import (
     groups,
     metadata,
     offsets,
+    placement,
     produce,
     producers,
+    quorum,
     quotas,
     topic_partitions,
     topics,
@@ -49,6 +51,8 @@ class HandlerSet(Struct, frozen=True):
     credentials: credentials.CredentialHandlers
     tokens: delegation_tokens.DelegationTokenHandlers
     cluster: cluster_admin.ClusterHandlers
+    placement: placement.PlacementHandlers
+    quorum: quorum.QuorumHandlers
     producers: producers.ProducerHandlers
     quotas: quotas.QuotaHandlers
     topic_partitions: topic_partitions.TopicPartitionsHandler
@@ -309,19 +313,32 @@ def _cluster_rows(h: HandlerSet) -> list[Row]:
         Row(ApiKey.DESCRIBE_LOG_DIRS, cluster_admin.DESCRIBE_LOG_DIRS_RULES, h.cluster.describe_log_dirs),
         Row(
             ApiKey.ELECT_LEADERS,
-            cluster_admin.ELECT_LEADERS_RULES,
-            h.cluster.elect_leaders,
+            placement.ELECT_LEADERS_RULES,
+            h.placement.elect_leaders,
             audited=audited.ELECT_LEADERS,
         ),
         Row(
             ApiKey.ALTER_PARTITION_REASSIGNMENTS,
-            cluster_admin.ALTER_PARTITION_REASSIGNMENTS_RULES,
-            h.cluster.alter_partition_reassignments,
+            placement.ALTER_PARTITION_REASSIGNMENTS_RULES,
+            h.placement.alter_partition_reassignments,
             audited=audited.ALTER_PARTITION_REASSIGNMENTS,
         ),
         Row(
             ApiKey.LIST_PARTITION_REASSIGNMENTS,
-            cluster_admin.LIST_PARTITION_REASSIGNMENTS_RULES,
-            h.cluster.list_partition_reassignments,
+            placement.LIST_PARTITION_REASSIGNMENTS_RULES,
+            h.placement.list_partition_reassignments,
+        ),
+        Row(ApiKey.DESCRIBE_QUORUM, quorum.DESCRIBE_QUORUM_RULES, h.quorum.describe_quorum),
+        Row(
+            ApiKey.UPDATE_FEATURES,
+            quorum.UPDATE_FEATURES_RULES,
+            h.quorum.update_features,
+            audited=audited.UPDATE_FEATURES,
+        ),
+        Row(
+            ApiKey.UNREGISTER_BROKER,
+            quorum.UNREGISTER_BROKER_RULES,
+            h.quorum.unregister_broker,
+            audited=audited.UNREGISTER_BROKER,
         ),
     ]

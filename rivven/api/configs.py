@@ -10,10 +10,13 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
 from typing import Any
 
+from msgspec import structs
+
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.rules import DENIED_CODES, Filter, Require
 from rivven.api.topics import wait_for_partitions
+from rivven.cluster.metadata.assignment import default_factor
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
@@ -135,6 +138,12 @@ class ConfigHandlers:
             metadata.image.broker_configs, metadata.node_id, metadata.static_broker_values, self._explicit
         )
 
+    def _layers_with_factor(self) -> BrokerLayers:
+        """Tools read the default replication factor as a number, so they get the one that applies now."""
+        layers, name = self._layers(), "default.replication.factor"
+        factor = layers.static[name] or default_factor(self._metadata.image.nodes)
+        return structs.replace(layers, static={**layers.static, name: factor})
+
     # -- describing ------------------------------------------------------------------------------------------
 
     async def describe_configs(self, context: RequestContext, request: Any) -> Any:
@@ -177,7 +186,7 @@ class ConfigHandlers:
                 return cluster_entries(self._layers(), wanted)
             if name == str(self._metadata.node_id):
                 facts = [fact for fact in self._facts() if wanted is None or fact.setting.name in wanted]
-                entries = broker_entries(self._layers(), wanted) + facts
+                entries = broker_entries(self._layers_with_factor(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
             raise InvalidRequest(f"the broker is {self._metadata.node_id}, or empty for all")
         raise InvalidRequest("this broker has no settings of that kind of resource")

@@ -23,7 +23,13 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.waiting import FetchWaiter
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, UnknownTopicOrPartition
+from rivven.errors import (
+    ErrorCode,
+    NotLeaderOrFollower,
+    OffsetOutOfRange,
+    RivvenError,
+    UnknownTopicOrPartition,
+)
 from rivven.protocol import messages as m
 from rivven.telemetry import Metrics
 from rivven.types import Operation, ResourceType
@@ -237,7 +243,7 @@ class FetchHandler:
         partition.check_online()
         check_leader_epoch(partition, asked.current_leader_epoch)
         if not partition.leads and not (version >= FOLLOWERS_SINCE and self._may_serve(partition, asked)):
-            raise _ask_the_leader()
+            raise NotLeaderOrFollower
         return partition
 
     def _may_serve(self, follower: Partition, asked: Any) -> bool:
@@ -341,7 +347,7 @@ class FetchHandler:
         size, offset = 0, want.offset
         try:
             if want.moved:
-                raise _ask_the_leader()
+                raise NotLeaderOrFollower
             partition.check_online()
             while offset < upper_bound:
                 first = at_least_one and size == 0
@@ -367,10 +373,6 @@ class FetchHandler:
         _fill_ends(entry, partition)
         entry.records = buffers or b""
         return size
-
-
-def _ask_the_leader() -> RivvenError:
-    return RivvenError("this broker does not lead the partition", ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
 
 def _sent_to_follower(want: _Wanted, near: list[int]) -> bool:

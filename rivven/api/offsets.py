@@ -12,7 +12,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.waiting import FetchWaiter
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -167,4 +167,4 @@ async def wait_for_high_watermark(partition: Partition, deadline: float) -> None
         partition.remove_fetch_waiter(waiter)
         this_turn().again()
     if not partition.leads:
-        raise RivvenError("the leadership has moved", ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        raise NotLeaderOrFollower

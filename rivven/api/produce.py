@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
+from rivven.api.first_batches import FirstBatches
 from rivven.api.rules import Split
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.cluster.partition import AppendSlot, Partition
@@ -99,6 +100,7 @@ class ProduceHandler:
         topology: Topology | None = None,
     ) -> None:
         self._topology = topology
+        self._first_batches = FirstBatches()
         self._limits = limits if limits.any else None
         self._produced = produced
         self._replicas = replicas
@@ -123,6 +125,8 @@ class ProduceHandler:
                     self._begin(context, pending, topic.name, data, acks, entry)
                 except RivvenError as error:
                     _report(entry, error)
+                    if self._topology is not None:
+                        self._first_batches.refused(topic.name, data.index, data.records, error.code)
         if pending.silent:
             _close_on_error(context, response)
         elif pending.outstanding > 1 and request.timeout_ms > 0:
@@ -139,13 +143,15 @@ class ProduceHandler:
         if self._replicas.is_internal(topic):
             raise RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
-        if self._topology is not None and acks == -1:
-            partition.check_replicas()
         config = partition.log.config
         records = data.records
         if records is None:
             raise InvalidRecord("no record batch")
         header = validate_produce(records, api_version=context.api_version, config=config)
+        if self._topology is not None:
+            if acks == -1:
+                partition.check_replicas()
+            self._first_batches.check(partition, header)
         rules = rules_for(config, self._limits, context.now_ms)
         codec = target_codec(header, config)
         largest = check_inline(records, header, rules, self._room) if codec is None else None
@@ -237,7 +243,7 @@ class ProduceHandler:
             del pending.entries[id(entry)]
             pending.finish_one()
 
-        if acks == 1:
+        if acks == 1 and self._topology is not None:
             partition.when_stored(appended.last_offset, committed)
         else:
             partition.when_committed(appended.last_offset, committed)

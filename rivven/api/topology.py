@@ -130,14 +130,9 @@ class Topology:
         return [node.node_id for node in self.brokers(listener).endpoints.values() if node.rack == rack]
 
     def follows_closely(self, partition: Partition) -> bool:
-        """Whether a follower's copy keeps up, so that a consumer that reads it is not left behind."""
+        """Whether a synced follower still gets new records, so that its consumers are not left behind."""
         row = partition.row
-        return (
-            row is not None
-            and self._informed
-            and self.node_id in row.synced
-            and row.leader not in (NO_LEADER, self.node_id)
-        )
+        return row is not None and self._informed and row.leader not in (NO_LEADER, self.node_id)
 
     @property
     def _informed(self) -> bool:

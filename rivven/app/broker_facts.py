@@ -11,6 +11,7 @@ from typing import Final
 
 from rivven.api.fetch_sessions import SESSIONS_MAX
 from rivven.api.topic_partitions import PARTITIONS_PER_ANSWER_MAX
+from rivven.cluster.metadata.assignment import DEFAULT_COPIES
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource, Synonym
 from rivven.config.models import Config
 from rivven.config.settings import Kind, Setting, SettingValue
@@ -20,15 +21,12 @@ Fact = tuple[str, Kind, SettingValue, str]
 
 ALWAYS: Final[tuple[Fact, ...]] = (
     ("alter.config.policy.class.name", Kind.STRING, None, "There is none."),
-    ("auto.leader.rebalance.enable", Kind.BOOLEAN, False, "There is one replica of each partition."),
-    ("broker.rack", Kind.STRING, None, "There is none."),
     ("client.quota.callback.class", Kind.STRING, None, "There is none."),
     ("compression.gzip.level", Kind.INT, -1, "The level at which the broker recompresses."),
     ("compression.lz4.level", Kind.INT, 9, "The level at which the broker recompresses."),
     ("compression.zstd.level", Kind.INT, 3, "The level at which the broker recompresses."),
     ("cordoned.log.dirs", Kind.LIST, (), "The data directory takes new partitions."),
     ("create.topic.policy.class.name", Kind.STRING, None, "There is none."),
-    ("default.replication.factor", Kind.INT, 1, "Replicas of a topic: this broker is the only one."),
     ("group.coordinator.rebalance.protocols", Kind.LIST, ("classic",), "Protocols of consumer groups."),
     ("log.cleaner.enable", Kind.BOOLEAN, True, "Topics with cleanup.policy=compact are compacted."),
     ("log.index.size.max.bytes", Kind.INT, 10_485_760, "Indexes grow as their segment does."),
@@ -52,10 +50,8 @@ ALWAYS: Final[tuple[Fact, ...]] = (
     ("num.io.threads", Kind.INT, 1, "One event loop handles all requests."),
     ("num.network.threads", Kind.INT, 1, "One event loop serves all connections."),
     ("offsets.topic.compression.codec", Kind.INT, 0, "Committed offsets are stored uncompressed."),
-    ("offsets.topic.replication.factor", Kind.INT, 1, "Replicas of __consumer_offsets."),
     ("process.roles", Kind.LIST, ("broker", "controller"), "This process is both."),
     ("remote.log.storage.system.enable", Kind.BOOLEAN, False, "There is no remote storage."),
-    ("replica.selector.class", Kind.STRING, None, "There is one replica of each partition."),
     ("socket.listen.backlog.size", Kind.INT, BACKLOG, "Connections that may wait to be accepted."),
     ("transaction.two.phase.commit.enable", Kind.BOOLEAN, False, "There are no transactions."),
     ("unstable.api.versions.enable", Kind.BOOLEAN, False, "Only stable versions are offered."),
@@ -67,7 +63,7 @@ def broker_facts(config: Config, node_id: int, listeners: Sequence[Listener]) ->
     """The settings that cannot be set by their Kafka name. The broker must already be listening."""
     return [
         *(_entry(fact, ConfigSource.STATIC_BROKER) for fact in _of_this_broker(config, node_id, listeners)),
-        *(_entry(fact, ConfigSource.DEFAULT) for fact in ALWAYS),
+        *(_entry(fact, ConfigSource.DEFAULT) for fact in (*ALWAYS, *_of_replication(config))),
     ]
 
 
@@ -82,6 +78,7 @@ def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener])
     mechanisms = dict.fromkeys(name for listener in config.listeners for name in listener.sasl)
     yield "advertised.listeners", Kind.LIST, tuple(advertised), "Addresses clients are told."
     yield "broker.id", Kind.INT, node_id, "The same as node.id."
+    yield "broker.rack", Kind.STRING, config.node.rack, "The same as node.rack."
     yield "listener.security.protocol.map", Kind.STRING, ",".join(protocols), "The protocol of each listener."
     yield "listeners", Kind.LIST, tuple(bound), "Addresses the broker listens on."
     yield "log.dir", Kind.STRING, data, "The data directory."
@@ -89,6 +86,15 @@ def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener])
     yield "metadata.log.dir", Kind.STRING, data, "The data directory."
     yield "node.id", Kind.INT, node_id, "The id clients see."
     yield "sasl.enabled.mechanisms", Kind.LIST, tuple(mechanisms), "Of all listeners together."
+
+
+def _of_replication(config: Config) -> Iterator[Fact]:
+    clustered = config.cluster is not None
+    copies = DEFAULT_COPIES if clustered else 1
+    selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector" if clustered else None
+    yield "auto.leader.rebalance.enable", Kind.BOOLEAN, clustered, "In a cluster, first replicas lead again."
+    yield "offsets.topic.replication.factor", Kind.INT, copies, "Reached once there are that many nodes."
+    yield "replica.selector.class", Kind.STRING, selector, "In a cluster, consumers read in their own rack."
 
 
 def _address(host: str, port: int) -> str:

@@ -22,8 +22,10 @@ from rivven.api.groups import FindCoordinatorHandler, GroupAdminHandlers, GroupH
 from rivven.api.memory import MemoryBudget
 from rivven.api.metadata import AutoCreate, MetadataHandler
 from rivven.api.offsets import OffsetHandlers
+from rivven.api.placement import PlacementHandlers
 from rivven.api.produce import ProduceHandler
 from rivven.api.producers import ProducerHandlers
+from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import TopicHandlers, wait_for_partitions
@@ -41,17 +43,11 @@ from rivven.groups.service import GroupCoordinator
 from rivven.identity.admission import Admission
 from rivven.identity.token_service import TokenService
 from rivven.log.workers import WorkerPool
-from rivven.protocol.api import API_RANGES
-from rivven.protocol.versions import ApiVersionsAnswers
 from rivven.records.limits import RecordLimits
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership
-
-METADATA_VERSION = 25
-"""The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
-FEATURES = {"metadata.version": (METADATA_VERSION, METADATA_VERSION)}
 
 
 def build_handlers(
@@ -83,15 +79,9 @@ def build_handlers(
     auto_create = _auto_create(metadata, replicas, trail) if broker["auto.create.topics.enable"] else None
     encryption = EncryptionRule(key_names)
     configs = ConfigHandlers(metadata, replicas, explicit, encryption, facts)
+    quorum = QuorumHandlers(metadata, membership)
     return HandlerSet(
-        versions=VersionsHandler(
-            ApiVersionsAnswers(
-                {int(key): span for key, span in API_RANGES.items()},
-                supported_features=FEATURES,
-                finalized_features=FEATURES,
-                finalized_features_epoch=0,
-            )
-        ),
+        versions=VersionsHandler(quorum.versions),
         authentication=AuthenticationHandlers(admission, clock, metrics),
         produce=ProduceHandler(replicas, workers, tasks, metrics.produced, record_limits, in_cluster),
         fetch=_fetch_handler(metadata, replicas, responses, metrics, in_cluster),
@@ -109,6 +99,8 @@ def build_handlers(
         credentials=credentials,
         tokens=_token_handlers(metadata, tokens),
         cluster=ClusterHandlers(topology, metadata.image.cluster_id, replicas, disk),
+        placement=PlacementHandlers(metadata),
+        quorum=quorum,
         producers=ProducerHandlers(metadata, replicas),
         quotas=QuotaHandlers(metadata),
         topic_partitions=TopicPartitionsHandler(topology, lambda: metadata.image.view(), replicas),

@@ -269,6 +269,15 @@ _TOPICS = (
         minimum=1,
         maximum=10_000,
     ),
+    _fixed(
+        "default.replication.factor",
+        Kind.INT,
+        None,
+        "Copies of a topic created without a factor; give all nodes the same. Not set: 3 in a cluster of "
+        "three or more nodes, else 1.",
+        minimum=1,
+        maximum=100,
+    ),
     _fixed("delete.topic.enable", Kind.BOOLEAN, True, "Whether topics can be deleted."),
 )
 

@@ -274,6 +274,8 @@ class Config(Strict):
             topic_config({}, self.topic_defaults)
         except SettingError as error:
             raise ValueError(f"broker.{error}") from None
+        if self.cluster is None and broker["default.replication.factor"] not in (None, 1):
+            raise ValueError("broker.default.replication.factor: more than one copy needs a cluster section")
         for small, large in _ORDERED:
             low, high = broker[small], broker[large]
             if isinstance(low, int) and isinstance(high, int) and low > high:

@@ -14,7 +14,7 @@ _INSTEAD = {
     "use listeners:, each with its own protocol": (
         r"(listener|inter\.broker)\..*|security\.inter\.broker\.protocol"
     ),
-    "there is no controller beside the broker; leave it out": (
+    "there is no controller beside the broker; leave it out, and use cluster: for several nodes": (
         r"process\.roles|(controller|zookeeper|quorum|metadata\.log)\..*"
     ),
     "use auth: {mtls_mapping: {type: rules, rules: [...]}}": r"ssl\.principal\.mapping\.rules",
@@ -24,9 +24,10 @@ _INSTEAD = {
     "use authorization: {super_users: [User:name]}": r"super\.users",
     "use authorization: {authorizers: [...]}": r"authorizer\.class\.name",
     "use authorization: {allow_everyone_if_no_acl_found: true}": r"allow\.everyone\.if\.no\.acl\.found",
-    "one node keeps one copy of everything and leads; leave it out": (
-        r"offsets\.topic\.(replication\.factor|min\.isr)|default\.replication\.factor|(num\.)?replica\..*"
-        r"|auto\.leader\..*|leader\..*|broker\.rack|unclean\.leader.*"
+    "use node: {rack: NAME}": r"broker\.rack",
+    "the broker looks after copies and leaders by itself; leave it out": (
+        r"offsets\.topic\.(replication\.factor|min\.isr)|(num\.)?replica\..*"
+        r"|auto\.leader\..*|leader\..*|unclean\.leader.*"
     ),
     "there are no transactions; leave it out": r"transaction.*",
     "the broker finds out by itself; leave it out": (

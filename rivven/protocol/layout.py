@@ -13,6 +13,7 @@ from rivven.protocol.schema import Field, Message, Struct, fields_of
 FIXED_FORMAT: Final = {
     "i8": "b",
     "i16": "h",
+    "u16": "H",
     "i32": "i",
     "i64": "q",
     "f64": "d",
@@ -21,7 +22,7 @@ FIXED_FORMAT: Final = {
 }
 """struct codes of the fields that always take the same room."""
 
-FIXED_SIZE: Final = {"i8": 1, "i16": 2, "i32": 4, "i64": 8, "f64": 8, "boolean": 1, "uuid": 16}
+FIXED_SIZE: Final = {"i8": 1, "i16": 2, "u16": 2, "i32": 4, "i64": 8, "f64": 8, "boolean": 1, "uuid": 16}
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,7 +31,7 @@ FOREVER: Final = 32767
 """The end of an open span: versions are int16."""
 
 PRIMITIVES: Final = frozenset(
-    {"i8", "i16", "i32", "i64", "f64", "boolean", "string", "blob", "records", "uuid"}
+    {"i8", "i16", "u16", "i32", "i64", "f64", "boolean", "string", "blob", "records", "uuid"}
 )
 
 Span = tuple[int, int]
@@ -93,6 +93,11 @@ def i8(versions: str = "", *, default: int = 0, tag: int | None = None) -> Any:
 def i16(versions: str = "", *, default: int = 0, tag: int | None = None) -> Any:
     """Signed big-endian 16-bit integer."""
     return _field("i16", versions, default, tag=tag)
+
+
+def u16(versions: str = "") -> Any:
+    """An unsigned 16-bit integer."""
+    return _field("u16", versions, 0)
 
 
 def i32(versions: str = "", *, default: int = 0, tag: int | None = None, entity: str | None = None) -> Any:

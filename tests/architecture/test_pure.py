@@ -30,6 +30,7 @@ PURE = (
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
     "!rivven.groups.journal",  # reads and appends the partition
+    "!rivven.groups.term",  # times the commits of a leader
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import API_RANGES
 from rivven.types import Operation, PatternType, Permission, ResourceType
@@ -187,6 +188,29 @@ def reassign(_version: int, names: Names) -> Any:
     part = m.AlterPartitionReassignmentsRequest.ReassignablePartition(partition_index=0, replicas=[1])
     topic = m.AlterPartitionReassignmentsRequest.ReassignableTopic(name=names.topic, partitions=[part])
     return m.AlterPartitionReassignmentsRequest(topics=[topic])
+
+
+def describe_quorum(_version: int, _names: Names) -> Any:
+    request = m.DescribeQuorumRequest
+    return request(
+        topics=[request.TopicData(topic_name="__cluster_metadata", partitions=[request.PartitionData()])]
+    )
+
+
+def check_quorum(answer: Any, _version: int, _names: Names) -> None:
+    (log,) = answer.topics[0].partitions
+    assert (answer.error_code, log.error_code, log.leader_id, log.observers) == (0, 0, 1, [])
+    assert [voter.replica_id for voter in log.current_voters] == [1]
+
+
+def update_features(_version: int, _names: Names) -> Any:
+    update = m.UpdateFeaturesRequest.FeatureUpdateKey(feature="metadata.version", max_version_level=25)
+    return m.UpdateFeaturesRequest(feature_updates=[update])
+
+
+def check_not_unregistered(answer: Any, _version: int, _names: Names) -> None:
+    assert answer.error_code == ErrorCode.INVALID_REQUEST
+    assert "the only broker" in answer.error_message
 
 
 def check_versions(answer: Any, version: int, _names: Names) -> None:

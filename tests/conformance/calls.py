@@ -352,6 +352,11 @@ CALLS: dict[ApiKey, CallCase] = {
     ApiKey.LIST_PARTITION_REASSIGNMENTS: CallCase(
         lambda version, names: m.ListPartitionReassignmentsRequest(), no_errors
     ),
+    ApiKey.DESCRIBE_QUORUM: CallCase(admin_calls.describe_quorum, admin_calls.check_quorum),
+    ApiKey.UPDATE_FEATURES: CallCase(admin_calls.update_features, no_errors),
+    ApiKey.UNREGISTER_BROKER: CallCase(
+        lambda version, names: m.UnregisterBrokerRequest(broker_id=1), admin_calls.check_not_unregistered
+    ),
     ApiKey.DESCRIBE_CLIENT_QUOTAS: CallCase(admin_calls.describe_quotas, admin_calls.check_described_quotas),
     ApiKey.ALTER_CLIENT_QUOTAS: CallCase(admin_calls.alter_quotas, no_errors),
     ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: CallCase(

@@ -71,7 +71,7 @@ def test_topic_life(reference: Reference, name: str) -> None:
         ("ok-name", 0, {}, KafkaError.INVALID_PARTITIONS),
         ("ok-name", 1, {"no.such.setting": "1"}, KafkaError.INVALID_CONFIG),
         ("ok-name", 1, {"retention.ms": "soon"}, KafkaError.INVALID_CONFIG),
-        ("ok-name", 1, {"unclean.leader.election.enable": "true"}, KafkaError.INVALID_CONFIG),
+        ("ok-name", 1, {"preallocate": "true"}, KafkaError.INVALID_CONFIG),
     ],
 )
 def test_refused_topics(

@@ -15,7 +15,13 @@ from rivven.cluster.metadata.commands import (
     ConfigChange,
     ConfigOperation,
 )
-from rivven.cluster.metadata.topic_settings import KNOWN, canonical, running_config
+from rivven.cluster.metadata.topic_settings import (
+    KNOWN,
+    THROTTLE_REFUSAL,
+    canonical,
+    is_throttle,
+    running_config,
+)
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of, topic_defaults
 from rivven.config.settings import Kind, Setting, SettingError, SettingValue
 from rivven.config.topic_settings import TOPIC_SETTINGS
@@ -146,6 +152,8 @@ def _edited_list(setting: Setting, present: str, operation: int, text: str) -> s
 def _setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
     setting = table.get(name)
     if setting is None:
+        if is_throttle(name):
+            raise InvalidConfig(f"{name}: {THROTTLE_REFUSAL}")
         raise InvalidConfig(f"{name} is not a {noun} setting this broker enforces")
     return setting
 

@@ -23,14 +23,17 @@ def _fixed(name: str, kind: Kind, value: SettingValue, doc: str) -> Setting:
 
 _NO_TIERS: Final = "There is no remote storage: everything is on the disk of the broker."
 _NO_RECOMPRESSION: Final = "The level at which the broker recompresses: that of the library."
-_NO_FOLLOWERS: Final = "There is one replica of each partition: nothing is copied that could be throttled."
+_NO_THROTTLE: Final = "Copying between brokers is never throttled."
+THROTTLE_REFUSAL: Final = (
+    "copying cannot be throttled: leave out --throttle, and move fewer partitions at once"
+)
 
 FIXED: Final[dict[str, Setting]] = table(
     _fixed("compression.gzip.level", Kind.INT, -1, _NO_RECOMPRESSION),
     _fixed("compression.lz4.level", Kind.INT, 9, _NO_RECOMPRESSION),
     _fixed("compression.zstd.level", Kind.INT, 3, _NO_RECOMPRESSION),
-    _fixed("follower.replication.throttled.replicas", Kind.LIST, (), _NO_FOLLOWERS),
-    _fixed("leader.replication.throttled.replicas", Kind.LIST, (), _NO_FOLLOWERS),
+    _fixed("follower.replication.throttled.replicas", Kind.LIST, (), _NO_THROTTLE),
+    _fixed("leader.replication.throttled.replicas", Kind.LIST, (), _NO_THROTTLE),
     _fixed("local.retention.bytes", Kind.LONG, -2, _NO_TIERS),
     _fixed("local.retention.ms", Kind.LONG, -2, _NO_TIERS),
     _fixed("remote.log.copy.disable", Kind.BOOLEAN, False, _NO_TIERS),
@@ -44,6 +47,11 @@ FIXED: Final[dict[str, Setting]] = table(
 KNOWN: Final[Mapping[str, Setting]] = {**TOPIC_SETTINGS, **FIXED}
 
 
+def is_throttle(name: str) -> bool:
+    """Whether this is one of the settings by which kafka-reassign-partitions slows a move down."""
+    return name.startswith(("leader.replication.throttled.", "follower.replication.throttled."))
+
+
 def canonical(setting: Setting, text: str) -> str:
     """The text of a value as it is stored. Raises ValueError with the reason."""
     if not text.strip() and setting.name == CLEANUP_POLICY:
@@ -53,6 +61,8 @@ def canonical(setting: Setting, text: str) -> str:
         return setting.format(setting.parse(text)) or ""
     value = setting.parse(text) if text.strip() or setting.type is not Kind.LIST else ()
     if value != setting.default:
+        if is_throttle(setting.name):
+            raise ValueError(THROTTLE_REFUSAL)
         raise ValueError(f"{text!r} is not supported, only {setting.format(setting.default)!r}")
     return setting.format(value) or ""
 
@@ -77,4 +87,8 @@ def _never_cleaned(config: TopicConfig) -> TopicConfig:
 
 def newer_than_first(configs: Mapping[str, str]) -> bool:
     """Whether brokers that know only the first version of metadata records would misread these settings."""
-    return configs.get(CLEANUP_POLICY) == "" or bool(configs.keys() & FIXED.keys())
+    return (
+        configs.get(CLEANUP_POLICY) == ""
+        or configs.get("unclean.leader.election.enable") == "true"
+        or bool(configs.keys() & FIXED.keys())
+    )

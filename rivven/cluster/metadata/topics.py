@@ -335,7 +335,10 @@ def _create_topic(
     partitions = _partition_count(command, image, default_partitions)
     _check_room(image, partitions, partitions)
     assigned = [replicas for _, replicas in sorted(command.assignments)]
-    rows = _new_rows(image, configs, partitions, command.replication_factor, assigned)
+    factor, configured = command.replication_factor, image.broker.static.get("default.replication.factor")
+    if factor == DEFAULT and isinstance(configured, int) and not assigned and not command.internal:
+        factor = configured
+    rows = _new_rows(image, configs, partitions, factor, assigned)
     topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0, rows)
     return (() if command.validate_only else _creation(topic)), topic
 

@@ -38,6 +38,8 @@ def _primitive(rng: random.Random, kind: str, name: str) -> Any:
     if kind in BITS:
         bits = BITS[kind]
         return rng.choice([0, -1, 1, 2**bits - 1, -(2**bits), rng.randint(-(2**bits), 2**bits - 1)])
+    if kind == "u16":
+        return rng.choice([0, 2**15, 2**16 - 1, rng.randrange(2**16)])
     if kind == "boolean":
         return rng.random() < 0.5
     if kind == "f64":

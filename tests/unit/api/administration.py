@@ -8,7 +8,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 from uuid import UUID
 
-from rivven.api import acls, cluster_admin, configs, credentials, producers, topic_partitions, topics
+from rivven.api import (
+    acls,
+    cluster_admin,
+    configs,
+    credentials,
+    placement,
+    producers,
+    quorum,
+    topic_partitions,
+    topics,
+)
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
 from rivven.api.gate import Gate
@@ -195,7 +205,12 @@ class World:
         cluster = cluster_admin.ClusterHandlers(topology, metadata.image.cluster_id, replicas, self.disk)
         producer = producers.ProducerHandlers(metadata, replicas)
         pages = topic_partitions.TopicPartitionsHandler(topology, lambda: metadata.image, replicas)
+        moves = placement.PlacementHandlers(metadata)
+        voters = self.quorum = quorum.QuorumHandlers(metadata, self.membership)
         return [
+            Row(ApiKey.DESCRIBE_QUORUM, quorum.DESCRIBE_QUORUM_RULES, voters.describe_quorum),
+            Row(ApiKey.UPDATE_FEATURES, quorum.UPDATE_FEATURES_RULES, voters.update_features),
+            Row(ApiKey.UNREGISTER_BROKER, quorum.UNREGISTER_BROKER_RULES, voters.unregister_broker),
             Row(ApiKey.CREATE_TOPICS, topics.CREATE_TOPICS_RULES, topic.create_topics),
             Row(
                 ApiKey.DELETE_TOPICS,
@@ -242,16 +257,16 @@ class World:
                 credential.alter_user_scram_credentials,
             ),
             Row(ApiKey.DESCRIBE_LOG_DIRS, cluster_admin.DESCRIBE_LOG_DIRS_RULES, cluster.describe_log_dirs),
-            Row(ApiKey.ELECT_LEADERS, cluster_admin.ELECT_LEADERS_RULES, cluster.elect_leaders),
+            Row(ApiKey.ELECT_LEADERS, placement.ELECT_LEADERS_RULES, moves.elect_leaders),
             Row(
                 ApiKey.ALTER_PARTITION_REASSIGNMENTS,
-                cluster_admin.ALTER_PARTITION_REASSIGNMENTS_RULES,
-                cluster.alter_partition_reassignments,
+                placement.ALTER_PARTITION_REASSIGNMENTS_RULES,
+                moves.alter_partition_reassignments,
             ),
             Row(
                 ApiKey.LIST_PARTITION_REASSIGNMENTS,
-                cluster_admin.LIST_PARTITION_REASSIGNMENTS_RULES,
-                cluster.list_partition_reassignments,
+                placement.LIST_PARTITION_REASSIGNMENTS_RULES,
+                moves.list_partition_reassignments,
             ),
             Row(
                 ApiKey.DESCRIBE_CLUSTER,

@@ -221,7 +221,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
         (changing("nothing", ("retention.ms", SET, "1")), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
         (changing("orders", ("retention.ms", SET, "x")), ErrorCode.INVALID_CONFIG),
         (changing("orders", ("no.such", SET, "1")), ErrorCode.INVALID_CONFIG),
-        (changing("orders", ("unclean.leader.election.enable", SET, "true")), ErrorCode.INVALID_CONFIG),
+        (changing("orders", ("preallocate", SET, "true")), ErrorCode.INVALID_CONFIG),
         (changing("orders", ("retention.ms", SET, None)), ErrorCode.INVALID_REQUEST),
         (changing("orders", ("retention.ms", 7, "1")), ErrorCode.INVALID_REQUEST),
         (changing("2", ("log.retention.ms", SET, "1"), kind=BROKER), ErrorCode.INVALID_REQUEST),

@@ -1,0 +1,187 @@
+"""ElectLeaders (43), AlterPartitionReassignments (45), ListPartitionReassignments (46).
+
+`cluster.metadata.placement` decides. A single node has no rows, and nothing to elect or to move.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.rules import Require
+from rivven.cluster.metadata.nodes import NODES_MAX
+from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.metadata.rows import NO_LEADER, Row
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.protocol import messages as m
+from rivven.types import Operation, ResourceType
+
+_Elected = m.ElectLeadersResponse.PartitionResult
+_ElectedTopic = m.ElectLeadersResponse.ReplicaElectionResult
+_Reassigned = m.AlterPartitionReassignmentsResponse.ReassignablePartitionResponse
+_ReassignedTopic = m.AlterPartitionReassignmentsResponse.ReassignableTopicResponse
+_Moving = m.ListPartitionReassignmentsResponse.OngoingPartitionReassignment
+_MovingTopic = m.ListPartitionReassignmentsResponse.OngoingTopicReassignment
+
+PREFERRED = 0
+UNCLEAN = 1
+"""Election types of ElectLeaders v1 (KIP-460)."""
+
+ROWS_AT_ONCE = 200
+"""Partitions changed by one command, which is decided in one turn of the metadata leader's loop."""
+
+
+def _elect_failed(request: Any, version: int, code: ErrorCode) -> Any:
+    if version >= 1:
+        return m.ElectLeadersResponse(error_code=code)
+    response = m.ElectLeadersResponse()
+    for topic in request.topic_partitions or ():
+        results = [_Elected(partition_id=index, error_code=code) for index in topic.partitions]
+        response.replica_election_results.append(_ElectedTopic(topic=topic.topic, partition_result=results))
+    return response
+
+
+def _reassign_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.AlterPartitionReassignmentsResponse(error_code=code, error_message=None)
+
+
+def _list_reassignments_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.ListPartitionReassignmentsResponse(error_code=code, error_message=None)
+
+
+ELECT_LEADERS_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_elect_failed),)
+ALTER_PARTITION_REASSIGNMENTS_RULES = (
+    Require(Operation.ALTER, ResourceType.CLUSTER, denied=_reassign_failed),
+)
+LIST_PARTITION_REASSIGNMENTS_RULES = (
+    Require(Operation.DESCRIBE, ResourceType.CLUSTER, denied=_list_reassignments_failed),
+)
+
+
+class PlacementHandlers:
+    """Handles ElectLeaders 0-2 and the reassignment APIs 0."""
+
+    def __init__(self, metadata: MetadataService) -> None:
+        self._metadata = metadata
+
+    async def elect_leaders(self, context: RequestContext, request: Any) -> Any:
+        """A null list means every partition that needs an election of this type."""
+        if request.election_type not in (PREFERRED, UNCLEAN):
+            return _elect_failed(request, context.api_version, ErrorCode.INVALID_REQUEST)
+        unclean, named = request.election_type == UNCLEAN, request.topic_partitions
+        if named is None:
+            due = self._rows_where(
+                lambda row: row.leader == NO_LEADER if unclean else row.leader != row.replicas[0]
+            )
+            named = [request.TopicPartitions(topic=name, partitions=list(rows)) async for name, rows in due]
+        response, turn = m.ElectLeadersResponse(), this_turn()
+        changes: list[tuple[Any, Any]] = []
+        for asked in named:
+            topic, result = self._metadata.image.topics.get(asked.topic), _ElectedTopic(topic=asked.topic)
+            response.replica_election_results.append(result)
+            for index in asked.partitions:
+                entry = _Elected(partition_id=index, error_message=None)
+                result.partition_result.append(entry)
+                if topic is None or not 0 <= index < topic.partitions:
+                    _refuse(entry, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition")
+                elif topic.rows:
+                    changes.append((entry, (topic.topic_id, index)))
+                else:
+                    _refuse(entry, ErrorCode.ELECTION_NOT_NEEDED, "the only replica leads")
+                if turn.over():
+                    await turn.next()
+            if turn.over():
+                await turn.next()
+        await self._submit(partial(ElectLeaders, unclean=unclean), changes)
+        return response
+
+    async def alter_partition_reassignments(self, _context: RequestContext, request: Any) -> Any:
+        """Begin moves, or cancel those whose replicas are null. The answer does not wait for their end."""
+        response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), this_turn()
+        changes: list[tuple[Any, Any]] = []
+        node_id = self._metadata.node_id
+        for asked in request.topics:
+            topic, result = self._metadata.image.topics.get(asked.name), _ReassignedTopic(name=asked.name)
+            response.responses.append(result)
+            for partition in asked.partitions:
+                index, replicas = partition.partition_index, partition.replicas
+                entry = _Reassigned(partition_index=index, error_message=None)
+                result.partitions.append(entry)
+                if topic is None or not 0 <= index < topic.partitions:
+                    _refuse(entry, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition")
+                elif len(replicas or ()) > NODES_MAX:
+                    _refuse(entry, ErrorCode.INVALID_REPLICA_ASSIGNMENT, "there are not that many brokers")
+                elif topic.rows:
+                    target = None if replicas is None else tuple(replicas)
+                    changes.append((entry, ((topic.topic_id, index), target)))
+                elif replicas is None:
+                    _refuse(entry, ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "no reassignment is under way")
+                elif replicas != [node_id]:
+                    _refuse(entry, ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"the only broker is {node_id}")
+                if turn.over():
+                    await turn.next()
+            if turn.over():
+                await turn.next()
+        await self._submit(Reassign, changes)
+        return response
+
+    async def list_partition_reassignments(self, _context: RequestContext, request: Any) -> Any:
+        """The moves that are under way, of the named partitions or of all."""
+        response, turn = m.ListPartitionReassignmentsResponse(error_message=None), this_turn()
+        moving = {name: rows async for name, rows in self._rows_where(lambda row: row.moving)}
+        if request.topics is not None:
+            named: dict[str, dict[int, Row]] = {}
+            for asked in request.topics:
+                if rows := moving.get(asked.name):
+                    async for indexes in turn.slices(asked.partition_indexes):
+                        for index in filter(rows.__contains__, indexes):
+                            named.setdefault(asked.name, {})[index] = rows[index]
+                if turn.over():
+                    await turn.next()
+            moving = named
+        for name, rows in moving.items():
+            response.topics.append(listed := _MovingTopic(name=name))
+            async for some in turn.slices(rows.items()):
+                listed.partitions += [
+                    _Moving(
+                        partition_index=index,
+                        replicas=list(row.replicas),
+                        adding_replicas=list(row.adding),
+                        removing_replicas=list(row.removing),
+                    )
+                    for index, row in some
+                ]
+        return response
+
+    async def _rows_where(
+        self, condition: Callable[[Row], bool]
+    ) -> AsyncIterator[tuple[str, dict[int, Row]]]:
+        turn = this_turn()
+        for name, topic in self._metadata.image.view().topics.items():
+            if found := {index: row for index, row in enumerate(topic.rows) if condition(row)}:
+                yield name, found
+            if turn.over():
+                await turn.next()
+
+    async def _submit(self, command: Callable[[Any], Any], changes: list[tuple[Any, Any]]) -> None:
+        """Submit the items of (entry, item) pairs, and put each refusal into its entry."""
+        turn = this_turn()
+        failure: RivvenError | None = None
+        async for some in turn.slices(changes, ROWS_AT_ONCE):
+            if failure is None:
+                try:
+                    errors = await self._metadata.submit(command(tuple(item for _, item in some)))
+                except RivvenError as error:
+                    failure = error  # Without a quorum, each further command would wait just as long.
+                await turn.after_command()
+            for number, (entry, _) in enumerate(some):
+                if refusal := failure or errors[number]:
+                    _refuse(entry, refusal.code, refusal.message)
+
+
+def _refuse(entry: Any, code: ErrorCode, message: str) -> None:
+    entry.error_code, entry.error_message = code, message

@@ -1,0 +1,151 @@
+"""DescribeQuorum (55), UpdateFeatures (57), UnregisterBroker (64), and the features that ApiVersions lists.
+
+A single node answers as the only voter. Its journal has no lasting indexes, so its offsets are 0.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from rivven.api.context import RequestContext
+from rivven.api.rules import Require
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.placement import RemoveNode
+from rivven.cluster.metadata.service import MetadataService
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.protocol import messages as m
+from rivven.protocol.api import API_RANGES
+from rivven.protocol.versions import ApiVersionsAnswers
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership, Quorum
+
+_Described = m.DescribeQuorumResponse
+_Updated = m.UpdateFeaturesResponse.UpdatableFeatureResult
+
+METADATA_TOPIC = "__cluster_metadata"
+"""Kafka's tools ask about the metadata log as partition 0 of this topic."""
+
+METADATA_FEATURE = "metadata.version"
+METADATA_VERSION = 25
+"""The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
+
+LEVEL_FEATURE = "rivven.cluster.version"
+"""The level of a cluster, `Nodes.level`."""
+
+
+def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return _Described(error_code=code, error_message=None)
+
+
+def _update_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.UpdateFeaturesResponse(error_code=code, error_message=None)
+
+
+def _unregister_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.UnregisterBrokerResponse(error_code=code, error_message=None)
+
+
+DESCRIBE_QUORUM_RULES = (Require(Operation.DESCRIBE, ResourceType.CLUSTER, denied=_describe_failed),)
+UPDATE_FEATURES_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_update_failed),)
+UNREGISTER_BROKER_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_unregister_failed),)
+
+
+class QuorumHandlers:
+    """Handles DescribeQuorum 0-2, UpdateFeatures 0-2 and UnregisterBroker 0."""
+
+    def __init__(self, metadata: MetadataService, membership: Membership | None) -> None:
+        self._metadata = metadata
+        self._membership = membership
+
+    def versions(self) -> ApiVersionsAnswers:
+        """The answers of ApiVersions at the present level."""
+        return _versions_at(0 if self._membership is None else self._metadata.image.nodes.level)
+
+    async def describe_quorum(self, context: RequestContext, request: Any) -> Any:
+        """The metadata log as its leader sees it. Learners are what Kafka calls observers."""
+        if len(request.topics) != 1 or len(request.topics[0].partitions) != 1:
+            raise InvalidRequest("exactly one partition must be named")
+        (asked,) = request.topics
+        if (asked.topic_name, asked.partitions[0].partition_index) != (METADATA_TOPIC, 0):
+            raise UnknownTopicOrPartition("only the metadata log has a quorum")
+        if self._membership is None:
+            log = _log_of_one(self._metadata.node_id, context.now_ms)
+        else:
+            try:
+                log = _log_of(await self._membership.quorum(), context.now_ms)
+            except RivvenError as error:
+                return _Described(error_code=ErrorCode.LEADER_NOT_AVAILABLE, error_message=error.message)
+        response = _Described(error_message=None)
+        response.topics.append(_Described.TopicData(topic_name=METADATA_TOPIC, partitions=[log]))
+        for node in self._metadata.image.nodes.by_id.values():
+            if node.member:
+                host, _, port = node.address.rpartition(":")
+                listener = _Described.Listener(name="peers", host=host.strip("[]"), port=int(port))
+                response.nodes.append(_Described.Node(node_id=node.node_id, listeners=[listener]))
+        return response
+
+    async def update_features(self, _context: RequestContext, request: Any) -> Any:
+        """All updates take effect or none, as in Kafka 4. No level is lowered, whatever the client allows."""
+        levels: dict[str, int] = {}
+        for update in request.feature_updates:
+            if update.feature in levels:
+                raise InvalidRequest("a feature is named twice")
+            levels[update.feature] = update.max_version_level
+            if update.feature == METADATA_FEATURE:
+                if update.max_version_level != METADATA_VERSION:
+                    raise RivvenError(
+                        f"{METADATA_FEATURE} is always {METADATA_VERSION}", ErrorCode.INVALID_UPDATE_VERSION
+                    )
+            elif update.feature != LEVEL_FEATURE or self._membership is None:
+                raise RivvenError("this broker has no such feature", ErrorCode.INVALID_UPDATE_VERSION)
+        if LEVEL_FEATURE in levels:
+            await self._metadata.submit(UpgradeCluster(levels[LEVEL_FEATURE], request.validate_only))
+        results = [_Updated(feature=name, error_message=None) for name in levels]
+        return m.UpdateFeaturesResponse(error_message=None, results=results)
+
+    async def unregister_broker(self, _context: RequestContext, request: Any) -> Any:
+        """Remove a node. Unlike Kafka, this refuses one that still has replicas."""
+        if self._membership is None and request.broker_id == self._metadata.node_id:
+            raise InvalidRequest("the only broker cannot be removed")
+        await self._metadata.submit(RemoveNode(request.broker_id))
+        return m.UnregisterBrokerResponse(error_message=None)
+
+
+@lru_cache(maxsize=2)
+def _versions_at(level: int) -> ApiVersionsAnswers:
+    """A single node has level 0. The level only rises, so it also serves as the epoch of the features."""
+    supported = {METADATA_FEATURE: (METADATA_VERSION, METADATA_VERSION)}
+    finalized = supported.copy()
+    if level:
+        supported[LEVEL_FEATURE], finalized[LEVEL_FEATURE] = LEVELS, (level, level)
+    return ApiVersionsAnswers(
+        {int(key): span for key, span in API_RANGES.items()},
+        supported_features=supported,
+        finalized_features=finalized,
+        finalized_features_epoch=level,
+    )
+
+
+def _log_of_one(node_id: int, now_ms: int) -> Any:
+    voter = _Described.ReplicaState(
+        replica_id=node_id, last_fetch_timestamp=now_ms, last_caught_up_timestamp=now_ms
+    )
+    return _Described.PartitionData(error_message=None, leader_id=node_id, current_voters=[voter])
+
+
+def _log_of(quorum: Quorum, now_ms: int) -> Any:
+    log = _Described.PartitionData(
+        error_message=None, leader_id=quorum.leader, leader_epoch=quorum.term, high_watermark=quorum.committed
+    )
+    for member in quorum.members:
+        state = _Described.ReplicaState(replica_id=member.node_id, log_end_offset=member.log_end)
+        silent_ms = 0 if member.node_id == quorum.leader else member.silent_ms
+        if silent_ms >= 0:
+            state.last_fetch_timestamp = now_ms - silent_ms
+            if member.log_end >= quorum.committed:
+                state.last_caught_up_timestamp = state.last_fetch_timestamp
+        (log.current_voters if member.voter else log.observers).append(state)
+    return log
