@@ -291,6 +291,7 @@ class Broker:
             credentials=CredentialHandlers(metadata, authentication.users, config.auth.scram.min_iterations),
             record_limits=record_limits(config),
             facts=lambda: broker_facts(config, metadata.node_id, self._network.listeners),
+            membership=self._cluster.membership if self._cluster else None,
         )
         limiting = Limiting(config, metadata, self._clock, self._metrics)
         dispatch = Dispatch(
