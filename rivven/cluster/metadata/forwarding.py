@@ -32,7 +32,7 @@ def _defaults(kind: Any) -> dict[str, Any] | None:
         return {field.name: field.default for field in structs.fields(kind)}
     if dataclasses.is_dataclass(kind):
         return {field.name: field.default for field in dataclasses.fields(kind) if field.init}
-    return dict.fromkeys(kind._fields, NODEFAULT) if hasattr(kind, "_fields") else None
+    return dict.fromkeys(kind.__annotations__, NODEFAULT) if tuple in kind.__bases__ else None
 
 
 def _named_in(hint: Any) -> Iterator[type]:

@@ -77,7 +77,7 @@ def test_a_newer_format_is_refused() -> None:
     _open(files)
     files.restart()
     fields = json.loads(files.content(f"{ROOT}/identity.json"))
-    files.put(f"{ROOT}/identity.json", json.dumps({**fields, "format": 2}).encode())
+    files.put(f"{ROOT}/identity.json", json.dumps({**fields, "format": 3}).encode())
     with pytest.raises(DirectoryTooNew, match="newer"):
         _open(files)
 
