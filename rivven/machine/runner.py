@@ -21,7 +21,7 @@ from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import Entry, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, StateMachine, Wake
 
@@ -293,7 +293,8 @@ class Runner(Generic[M]):
 
     def _journal_failed(self, error: RivvenError) -> None:
         """Drop all uncommitted decisions and the tickets that wait for them."""
-        _log.error("journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
+        level = logging.INFO if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER else logging.ERROR
+        _log.log(level, "journal failed, %d commands in flight are refused: %s", len(self._decisions), error)
         self._decisions.clear()
         self._refusal = None
         self._speculative = self._factory()

@@ -1,0 +1,119 @@
+"""Consumer groups move with the leadership of their partition, and their members do not notice."""
+
+import pytest
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from tests.cluster.served import coordinator, in_racks, write
+from tests.conformance.client import fresh
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.start()
+    shared.wait_whole()
+    return shared
+
+
+def join_request(group):
+    protocols = [m.JoinGroupRequest.JoinGroupRequestProtocol(name="range")]
+    return m.JoinGroupRequest(
+        group_id=group,
+        session_timeout_ms=300_000,
+        rebalance_timeout_ms=300_000,
+        protocol_type="test",
+        protocols=protocols,
+    )
+
+
+def described(cluster, group):
+    with cluster.client(coordinator(cluster, group)) as client:
+        return client.call(ApiKey.DESCRIBE_GROUPS, 5, m.DescribeGroupsRequest(groups=[group])).groups[0]
+
+
+def test_a_group_is_at_exactly_one_node(cluster):
+    group = fresh()
+    own = coordinator(cluster, group)
+    topic = cluster.create_topic(replicas=[(own % 3 + 1,)])
+    for node in cluster.running:
+        with cluster.client(node) as client:
+            assert client.commit(group, topic, 7) == (0 if node == own else E.NOT_COORDINATOR)
+            listed = cluster.until(
+                lambda: (
+                    (found := client.call(ApiKey.LIST_GROUPS, 4, m.ListGroupsRequest())).error_code == 0
+                    and found
+                )
+            )
+            assert (group in [entry.group_id for entry in listed.groups]) == (node == own)
+    admin = AdminClient(cluster.connection().librdkafka())
+    assert [entry.group_id for entry in admin.list_consumer_groups().result(60).valid].count(group) == 1
+    admin.delete_topics([topic])[topic].result(60)
+    with cluster.client(own) as client:
+        cluster.until(lambda: client.committed(group, topic).committed_offset == -1, "forgotten offsets")
+
+
+@pytest.mark.slow_variants
+@pytest.mark.parametrize("end", ["kill", "stop"])
+def test_a_member_carries_on_without_a_rebalance(cluster, end):
+    topic, group, assignments = cluster.create_topic(), fresh(), []
+    write(cluster, topic, b"before")
+
+    def committed(message):
+        try:
+            return consumer.commit(message, asynchronous=False)
+        except KafkaException:  # librdkafka gives a commit up after a few attempts.
+            return None
+
+    settings = cluster.connection().librdkafka(
+        group_id=group, auto_offset_reset="earliest", enable_auto_commit=False
+    )
+    with Consumer(settings) as consumer:
+        consumer.subscribe([topic], on_assign=lambda _, partitions: assignments.append(partitions))
+        assert committed(cluster.until(lambda: consumer.poll(0.1)))
+        before = described(cluster, group)
+        getattr(cluster[coordinator(cluster, group)], end)()
+        assert described(cluster, group) == before
+        assert consumer.committed([TopicPartition(topic, 0)], 60)[0].offset == 1
+        write(cluster, topic, b"after")
+        message = cluster.until(lambda: consumer.poll(0.1))
+        assert message.value() == b"after"
+        assert cluster.until(lambda: committed(message))[0].offset == 2
+        assert (len(assignments), described(cluster, group)) == (1, before)
+
+
+def test_a_waiting_join_is_answered_when_its_coordinator_stops(cluster):
+    group = fresh()
+    own = coordinator(cluster, group)
+    with cluster.client(own) as client:
+        assert client.call(ApiKey.JOIN_GROUP, 3, join_request(group)).error_code == 0
+        waiting = client.send(ApiKey.JOIN_GROUP, 3, join_request(group))
+        cluster.until(lambda: len(described(cluster, group).members) == 2)
+        assert cluster[own].stop() == 0
+        assert client.receive(ApiKey.JOIN_GROUP, 3, waiting).error_code == E.NOT_COORDINATOR
+
+
+@pytest.mark.slow
+def test_a_coordinator_that_is_left_alone_confirms_no_commit(cluster):
+    topic, group = cluster.create_topic(), fresh()
+    own = coordinator(cluster, group)
+    with cluster.client(own) as client:
+        assert client.commit(group, topic, 1) == 0
+        for node in {1, 2, 3} - {own}:
+            cluster[node].kill()
+        assert client.commit(group, topic, 2) == E.COORDINATOR_NOT_AVAILABLE
+    cluster.start()
+    cluster.wait_whole()
+    with cluster.client(coordinator(cluster, group)) as client:
+        assert client.committed(group, topic).committed_offset in (1, 2)
+        assert client.commit(group, topic, 3) == 0

@@ -1,0 +1,96 @@
+"""Kafka's own command line tools, unchanged, against three real nodes."""
+
+import json
+import re
+
+import pytest
+
+from tests.cluster.served import coordinator, in_racks, write
+from tests.conformance.client import fresh
+from tests.shipped.trail import events
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+REASSIGN = "reassign.ReassignPartitionsCommand"
+
+
+@pytest.fixture(scope="module")
+def cluster(java, tmp_path_factory):
+    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def run(java, cluster, tmp_path):
+    def call(tool, arguments, *, before="", fails=False):
+        connection = cluster.connection()
+        file = connection.java_file(tmp_path / "command.properties")
+        where = ["--bootstrap-server", connection.bootstrap, "--command-config", str(file)]
+        done = java.tool(f"org.apache.kafka.tools.{tool}", *before.split(), *where, *arguments.split())
+        assert bool(done.returncode) == fails, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    return call
+
+
+def changes(cluster, action):
+    lines = [line for node in cluster.nodes.values() for line in events(node)]
+    return [line for line in lines if (line["event_type"], line["action"]) == ("cluster_change", action)]
+
+
+def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, tmp_path):
+    topic, file = fresh(), tmp_path / "plan.json"
+    run("TopicCommand", f"--create --topic {topic} --replica-assignment 1:2")
+    write(cluster, topic, b"a", b"b")
+    file.write_text(
+        json.dumps({"version": 1, "partitions": [{"topic": topic, "partition": 0, "replicas": [3, 1]}]})
+    )
+    plan = f"--reassignment-json-file {file}"
+    assert "leave out --throttle" in run(REASSIGN, f"{plan} --execute --throttle 100000", fails=True)
+    run(REASSIGN, f"{plan} --execute")
+    cluster.until(
+        lambda: all(cluster.partitions(topic, node)[0].replica_nodes == [3, 1] for node in (1, 2, 3))
+    )
+    assert re.search("(?s)is completed.*Clearing topic-level throttles", run(REASSIGN, f"{plan} --verify"))
+    assert f"{topic}-0" in run("LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+    assert "Leader: 3\tReplicas: 3,1\tIsr: 3,1" in run("TopicCommand", f"--describe --topic {topic}")
+    with cluster.client(3) as client:
+        cluster.until(lambda: client.values(topic) == [b"a", b"b"])
+    assert changes(cluster, "reassign")[0]["details"]["replicas"] == ["3,1"]
+    assert changes(cluster, "elect-leaders")[0]["details"]["unclean"] is False
+
+
+def test_metadata_quorum(run):
+    status = run("MetadataQuorumCommand", "describe --status")
+    voters = json.loads(re.search(r"CurrentVoters:\s*(.*)", status)[1])
+    assert sorted(voter["id"] for voter in voters) == [1, 2, 3]
+    roles = re.findall("Leader|Follower", run("MetadataQuorumCommand", "describe --replication"))
+    assert roles == ["Leader", "Follower", "Follower"]
+
+
+def test_features(run):
+    assert re.search(
+        r"rivven\.cluster\.version.*FinalizedVersionLevel: 1\b", run("FeatureCommand", "describe")
+    )
+    refusal = run("FeatureCommand", "upgrade --feature rivven.cluster.version=99", fails=True)
+    assert "not all nodes know level 99" in refusal
+
+
+def test_consumer_groups(cluster, run):
+    topic, group = cluster.create_topic(), fresh()
+    write(cluster, topic, b"a", b"b", b"c")
+    with cluster.client(coordinator(cluster, group)) as client:
+        assert client.commit(group, topic, 1) == 0
+    described = run("consumer.group.ConsumerGroupCommand", "--describe --all-groups")
+    assert re.search(rf"{group} +{topic} +0 +1 +3 +2 ", described)
+
+
+def test_unregistering_a_node_without_replicas(cluster, run):
+    cluster.add(4)
+    cluster.start(4)
+    assert cluster[4].stop() == 0
+    run("ClusterTool", "--id 4", before="unregister")
+    cluster.until(lambda: not cluster.quorum().observers)
+    assert ("node:4", "success") in [
+        (line["resource"], line["result"]) for line in changes(cluster, "remove")
+    ]

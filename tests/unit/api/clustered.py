@@ -1,0 +1,47 @@
+"""Node 1 of three, in the racks a, b and c. Its metadata is real, and the other nodes are only entries."""
+
+from types import SimpleNamespace
+from uuid import uuid4
+
+from msgspec.structs import replace
+
+from rivven.api.topology import Topology
+from rivven.cluster.metadata.commands import CreateTopic
+from rivven.cluster.metadata.nodes import EnrolNode
+from rivven.cluster.metadata.placement import FenceNode, RegisterNode
+from rivven.errors import RivvenError
+from tests.unit.api.administration import NODE, World
+
+
+class Clustered(World):
+    async def start(self):
+        self.membership = SimpleNamespace(controller=2, leased=True)
+        self.topology = Topology(NODE, lambda: self.metadata.image, self.membership)
+        await super().start()
+        for node_id, rack in enumerate("abc", 1):
+            node = await self.metadata.submit(EnrolNode(node_id, rack, f"[::{node_id}]:40000", (1, 2), True))
+            node = replace(node, software="1", rack=rack, endpoints={"main": (f"host{node_id}", 9092)})
+            await self.metadata.submit(RegisterNode(node, True))
+        return self
+
+    async def placed(self, *replicas, name="t"):
+        configs = (("min.insync.replicas", "2"),)
+        command = CreateTopic(
+            name, uuid4(), assignments=tuple(enumerate(replicas)), configs=configs, internal=name[0] == "_"
+        )
+        return await self.metadata.submit(command)
+
+    async def fence(self, *node_ids):
+        for node_id in node_ids:
+            await self.metadata.submit(FenceNode(node_id, self.metadata.image.nodes.by_id[node_id].epoch))
+
+    def lose_quorum(self, code):
+        """Returns the list of the commands that fail from now on."""
+        tried = []
+
+        async def submit(command):
+            tried.append(command)
+            raise RivvenError("no quorum", code)
+
+        self.metadata.submit = submit
+        return tried

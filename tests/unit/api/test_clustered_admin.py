@@ -1,0 +1,224 @@
+"""What a node of a cluster tells about brokers and partitions, and how it moves them."""
+
+from dataclasses import replace
+
+import pytest
+
+from rivven.api.groups import FindCoordinatorHandler
+from rivven.api.metadata import MetadataHandler
+from rivven.cluster.links import Quorum, QuorumMember
+from rivven.config.models import Config
+from rivven.errors import ErrorCode as E
+from rivven.errors import RivvenError, StorageFailed
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.protocol.codec import parse_response, write_response
+from tests.conformance.admin_calls import describe_quorum
+from tests.unit.api.requests import LISTENER, context
+
+
+@pytest.fixture
+def metadata(node):
+    service = node.metadata
+    handler = MetadataHandler(
+        node.topology, "c", service.image.view, node.replicas, service.create_default_topic
+    )
+
+    async def ask(listener="main"):
+        asking = context(12)
+        asking.session.listener = replace(LISTENER, name=listener)
+        request = m.MetadataRequest(topics=[m.MetadataRequest.MetadataRequestTopic(name="t")])
+        return parse_response(3, 12, write_response(3, 12, await handler.metadata(asking, request)))
+
+    return ask
+
+
+async def reassign(node, *targets):
+    asked = m.AlterPartitionReassignmentsRequest
+    parts = [asked.ReassignablePartition(partition_index=at, replicas=to) for at, to in enumerate(targets)]
+    request = asked(topics=[asked.ReassignableTopic(name="t", partitions=parts)])
+    answer = await node.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+    return [entry.error_code for entry in answer.responses[0].partitions]
+
+
+async def create(node):
+    topic = m.CreateTopicsRequest.CreatableTopic(name="t", num_partitions=1, replication_factor=-1)
+    return (await node.call(ApiKey.CREATE_TOPICS, 7, m.CreateTopicsRequest(topics=[topic]))).topics[0]
+
+
+async def test_a_dead_node_is_noticed_although_the_row_stays(node, metadata):
+    topic = await node.placed((3, 2))
+    answer = await metadata()
+    assert [(broker.host, broker.rack) for broker in answer.brokers][1:] == [("host2", "b"), ("host3", "c")]
+    assert (answer.controller_id, answer.topics[0].partitions[0].isr_nodes) == (2, [3, 2])
+    await node.fence(2)
+    assert node.topology.rows("t") == topic.rows
+    answer = await metadata()
+    (entry,) = answer.topics[0].partitions
+    assert (answer.controller_id, [broker.node_id for broker in answer.brokers]) == (1, [1, 3])
+    assert (entry.leader_id, entry.isr_nodes, entry.offline_replicas) == (3, [3], [2])
+    page = await node.call(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, m.DescribeTopicPartitionsRequest())
+    assert page.topics[0].partitions[0].eligible_leader_replicas == [2]
+
+
+async def test_addresses_of_another_listener_are_never_told(node, metadata):
+    await node.placed((2, 1))
+    for listener, brokers, leader in (("main", 3, 2), ("outside", 1, -1), ("main", 3, 2)):
+        answer = await metadata(listener)
+        assert (len(answer.brokers), answer.topics[0].partitions[0].leader_id) == (brokers, leader)
+
+
+async def test_the_coordinator_leads_the_partition_of_the_group(node):
+    await node.placed((2,), (3,), name="__consumer_offsets")
+    await node.fence(2)
+    request = m.FindCoordinatorRequest(coordinator_keys=["a", "b"])
+    odd, even = (
+        await FindCoordinatorHandler(node.topology).find_coordinator(context(4), request)
+    ).coordinators
+    assert (odd.node_id, odd.host, even.error_code) == (3, "host3", E.COORDINATOR_NOT_AVAILABLE)
+
+
+@pytest.mark.parametrize("code", [E.NOT_CONTROLLER, E.REQUEST_TIMED_OUT])
+async def test_producers_get_errors_that_they_retry_without_a_quorum(node, metadata, code):
+    node.lose_quorum(code)
+    assert (await metadata()).topics[0].error_code == E.LEADER_NOT_AVAILABLE
+    answer = await node.call(ApiKey.INIT_PRODUCER_ID, 4, m.InitProducerIdRequest(transactional_id=None))
+    assert answer.error_code == E.COORDINATOR_LOAD_IN_PROGRESS
+
+
+async def test_a_topic_stands_although_the_own_copy_cannot_be_made(node):
+    node.replicas.disk_error = StorageFailed("no room")
+    assert (await create(node)).error_code == 0
+    assert "t" in node.metadata.image.topics
+
+
+@pytest.mark.parametrize(
+    ("node", "factor"), [({}, 3), ({"default.replication.factor": 2}, 2)], indirect=["node"]
+)
+async def test_the_default_factor_is_used_and_told(node, factor):
+    assert (await create(node)).replication_factor == factor
+    assert (await node.placed((3,), name="by-hand")).rows[0].replicas == (3,)
+    asked = m.DescribeConfigsRequest.DescribeConfigsResource(
+        resource_type=4, resource_name="1", configuration_keys=["default.replication.factor"]
+    )
+    answer = await node.call(ApiKey.DESCRIBE_CONFIGS, 4, m.DescribeConfigsRequest(resources=[asked]))
+    assert [entry.value for entry in answer.results[0].configs] == [str(factor)]
+
+
+def test_a_single_node_does_not_start_with_a_factor_that_it_cannot_keep():
+    listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
+    with pytest.raises(ValueError, match="needs a cluster section"):
+        Config.model_validate({"listeners": [listener], "broker": {"default.replication.factor": 3}})
+
+
+@pytest.mark.parametrize(("kind", "name", "last"), [(2, "t", "replicas"), (4, "1", "rate")])
+async def test_a_throttle_can_be_cleared_but_not_set(node, kind, name, last):
+    await node.placed((1,))
+    asked, entries = m.IncrementalAlterConfigsRequest, []
+    for operation in (0, 1):
+        change = asked.AlterableConfig(
+            name=f"leader.replication.throttled.{last}", config_operation=operation, value="1"
+        )
+        resource = asked.AlterConfigsResource(resource_type=kind, resource_name=name, configs=[change])
+        entries += (
+            await node.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, asked(resources=[resource]))
+        ).responses
+    assert [entry.error_code for entry in entries] == [E.INVALID_CONFIG, 0]
+    assert "leave out --throttle" in entries[0].error_message
+
+
+async def test_moves_are_begun_listed_and_cancelled(node):
+    async def moves(*indexes):
+        asked = m.ListPartitionReassignmentsRequest
+        named = [asked.ListPartitionReassignmentsTopics(name="t", partition_indexes=list(indexes))]
+        answer = await node.call(
+            ApiKey.LIST_PARTITION_REASSIGNMENTS, 0, asked(topics=named if indexes else None)
+        )
+        return [
+            (row.adding_replicas, row.removing_replicas)
+            for topic in answer.topics
+            for row in topic.partitions
+        ]
+
+    await node.placed(*[(1,)] * 5)
+    bad = E.INVALID_REPLICA_ASSIGNMENT
+    codes = await reassign(node, [2], [], [9], [1] * 300, None, [1])
+    assert codes == [0, bad, bad, bad, E.NO_REASSIGNMENT_IN_PROGRESS, E.UNKNOWN_TOPIC_OR_PARTITION]
+    assert await moves() == await moves(0, 0, -1) == [([2], [1])]
+    assert await moves(1) == []
+    assert await reassign(node, None) == [0]
+    assert await moves() == []
+
+
+async def test_long_lists_go_in_slices_and_wait_for_a_quorum_only_once(node, monkeypatch):
+    monkeypatch.setattr("rivven.api.placement.ROWS_AT_ONCE", 3)
+    count = 7
+    await node.placed(*[(1, 2)] * (count + 1))
+    assert await reassign(node, *[[2, 1]] * count) == [0] * count
+    answer = await node.call(ApiKey.ELECT_LEADERS, 2, m.ElectLeadersRequest(topic_partitions=None))
+    assert [entry.error_code for entry in answer.replica_election_results[0].partition_result] == [0] * count
+    assert [row.leader for row in node.topology.rows("t")] == [2] * count + [1]
+    tried = node.lose_quorum(E.REQUEST_TIMED_OUT)
+    assert await reassign(node, *[[3]] * count) == [E.REQUEST_TIMED_OUT] * count
+    assert [len(command.targets) for command in tried] == [3]
+
+
+async def test_only_an_unclean_election_takes_a_replica_that_is_not_synced(node):
+    await node.placed((2,))
+    await reassign(node, [3, 2])
+    await node.fence(2)
+    for kind, code, leader in ((0, E.PREFERRED_LEADER_NOT_AVAILABLE, -1), (1, 0, 3)):
+        answer = await node.call(
+            ApiKey.ELECT_LEADERS, 2, m.ElectLeadersRequest(election_type=kind, topic_partitions=None)
+        )
+        assert answer.replica_election_results[0].partition_result[0].error_code == code
+        assert node.topology.rows("t")[0].leader == leader
+
+
+async def test_only_a_broker_without_replicas_is_unregistered(node):
+    await node.placed((2,))
+    for broker, code in ((2, E.INVALID_REQUEST), (3, 0), (3, E.BROKER_ID_NOT_REGISTERED)):
+        answer = await node.call(ApiKey.UNREGISTER_BROKER, 0, m.UnregisterBrokerRequest(broker_id=broker))
+        assert answer.error_code == code
+
+
+async def test_the_level_rises_only_if_all_updates_are_valid(node):
+    async def update(level, *others, **fields):
+        key = m.UpdateFeaturesRequest.FeatureUpdateKey
+        updates = [key(feature=name, max_version_level=level) for name in ("rivven.cluster.version", *others)]
+        answer = await node.call(
+            ApiKey.UPDATE_FEATURES, 1, m.UpdateFeaturesRequest(feature_updates=updates, **fields)
+        )
+        told = parse_response(18, 4, write_response(18, 4, node.quorum.versions().answer(4)))
+        return answer.error_code, told.finalized_features[-1].max_version_level
+
+    assert (
+        await update(3)
+        == await update(2, "other")
+        == await update(2, "metadata.version")
+        == (E.INVALID_UPDATE_VERSION, 1)
+    )
+    assert await update(2, "rivven.cluster.version") == (E.INVALID_REQUEST, 1)
+    assert await update(2, validate_only=True) == (0, 1)
+    assert await update(2) == (0, 2)
+    assert await update(1) == (E.INVALID_UPDATE_VERSION, 2)
+
+
+async def test_the_quorum_is_described_while_it_has_a_leader(node):
+    answers = [Quorum(2, 7, 50, (QuorumMember(2, True, 50, -1, (), 0), QuorumMember(3, False, 40, 9, (), 0)))]
+
+    async def quorum():
+        if not answers:
+            raise RivvenError("no leader", E.NOT_CONTROLLER)
+        return answers.pop()
+
+    node.membership.quorum = quorum
+    answer = await node.call(ApiKey.DESCRIBE_QUORUM, 2, describe_quorum(2, None))
+    (log,) = answer.topics[0].partitions
+    (voter,), (learner,), (listener,) = log.current_voters, log.observers, answer.nodes[0].listeners
+    assert (log.leader_id, log.leader_epoch, log.high_watermark) == (2, 7, 50)
+    assert (learner.log_end_offset, learner.last_caught_up_timestamp) == (40, -1)
+    assert voter.last_caught_up_timestamp - learner.last_fetch_timestamp == 9
+    assert (listener.host, listener.port) == ("::1", 40000)
+    answer = await node.call(ApiKey.DESCRIBE_QUORUM, 2, describe_quorum(2, None))
+    assert answer.error_code == E.LEADER_NOT_AVAILABLE

@@ -1,0 +1,149 @@
+"""Produce, Fetch and offsets at the moments of a fail-over that real processes pass too quickly."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from rivven.api import offsets
+from rivven.api.fetch import FetchHandler
+from rivven.api.fetch_sessions import FetchSessions
+from rivven.api.first_batches import BATCHES_BEHIND
+from rivven.api.memory import MemoryBudget
+from rivven.api.produce import ProduceHandler
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from rivven.telemetry import Metrics
+from tests.unit.api.requests import context, fetch, produce
+from tests.unit.cluster.data_plane import DataPlane, append, batch_of
+from tests.unit.cluster.held_copy import HeldCopy
+
+
+class Served:
+    def __init__(self, node, plane, copy):
+        self.plane, self.copy = plane, copy
+        replicas = SimpleNamespace(
+            leader=lambda *_: copy.leading(), readable=lambda *_: copy, is_internal=lambda _: False
+        )
+        self.offsets = offsets.OffsetHandlers(replicas)
+        self._produce = ProduceHandler(replicas, None, None, lambda *_: None, topology=node.topology)
+        self._fetch = FetchHandler(
+            replicas, dict, FetchSessions(lambda: 7), MemoryBudget(1 << 20), 1 << 20, Metrics(), node.topology
+        )
+
+    async def produce(self, batch, acks=-1):
+        answers = []
+        self._produce.start(context(10), produce("t", batch, acks=acks), answers.append)
+        await self.plane.settle()
+        self.copy.commit()
+        (self.answer,) = answers
+        return self.answer.responses[0].partition_responses[0]
+
+    async def fetch(self, offset, version=12, **fields):
+        answer = await self._fetch.fetch(context(version), fetch("t", offset, **fields))
+        return answer.responses[0].partitions[0]
+
+    async def waiting(self, work):
+        task = asyncio.ensure_future(work)
+        await self.plane.settle()
+        assert not task.done()
+        return task
+
+    async def offset(self, timestamp, version=5):
+        asked = m.ListOffsetsRequest
+        topic = asked.ListOffsetsTopic(name="t", partitions=[asked.ListOffsetsPartition(timestamp=timestamp)])
+        answer = await self.offsets.list_offsets(context(version), asked(topics=[topic]))
+        return answer.topics[0].partitions[0]
+
+
+@pytest.fixture
+async def served(node):
+    """A new leader that has three records, and does not yet know that they are committed."""
+    plane = DataPlane()
+    copy = HeldCopy(await plane.partition(), (await node.placed((1, 2, 3))).rows[0])
+    for value in (b"a", b"b", b"c"):
+        copy.epoch_start = append(copy, value) + 1
+    await plane.settle()
+    return Served(node, plane, copy)
+
+
+async def test_a_consumer_ahead_of_the_high_watermark_has_lost_nothing(served):
+    asked = m.OffsetForLeaderEpochRequest
+    topic = asked.OffsetForLeaderTopic(topic="t", partitions=[asked.OffsetForLeaderPartition(leader_epoch=0)])
+    answer = await served.offsets.offset_for_leader_epoch(context(4), asked(topics=[topic]))
+    assert answer.topics[0].partitions[0].end_offset == 3
+    assert (await served.fetch(4)).error_code == E.OFFSET_OUT_OF_RANGE
+    parked = await served.waiting(served.fetch(2, max_wait_ms=300_000))
+    served.copy.commit()
+    assert (await parked).records
+
+
+async def test_a_replica_id_shows_nothing_that_is_not_committed(served):
+    for offset in (3, 0):
+        entry = await served.fetch(offset, replica_id=2)
+        assert (entry.error_code, entry.high_watermark, entry.records) == (0, 0, b"")
+
+
+async def test_the_latest_offset_never_goes_back(served, monkeypatch):
+    monkeypatch.setattr(offsets, "NEW_LEADER_SECONDS", 0)
+    assert (await served.offset(offsets.LATEST)).error_code == E.OFFSET_NOT_AVAILABLE
+    assert (await served.offset(offsets.LATEST, 4)).error_code == E.LEADER_NOT_AVAILABLE
+    assert (await served.offset(offsets.EARLIEST)).offset == 0
+    monkeypatch.setattr(offsets, "NEW_LEADER_SECONDS", 300)
+    latest = await served.waiting(served.offset(offsets.LATEST))
+    served.copy.commit()
+    assert (await latest).offset == 3
+
+
+async def test_a_former_leader_names_the_new_one(served, node):
+    parked = await served.waiting(served.fetch(3, max_wait_ms=300_000))
+    await node.fence(1)
+    served.copy.take(node.topology.rows("t")[0])
+    for entry in (await parked, await served.produce(batch_of(b"x"))):
+        assert entry.error_code == E.NOT_LEADER_OR_FOLLOWER
+        assert (entry.current_leader.leader_id, entry.current_leader.leader_epoch) == (2, 1)
+    assert [(named.host, named.rack) for named in served.answer.node_endpoints] == [("host2", "b")]
+
+
+async def test_a_consumer_is_sent_to_a_follower_in_its_rack_that_has_its_offset(served, node):
+    served.copy.commit()
+    served.copy.ends = {2: 3, 3: 1}
+    for rack, replica in (("a", -1), ("b", 2), ("c", -1), ("elsewhere", -1)):
+        entry = await served.fetch(2, rack_id=rack)
+        assert (entry.preferred_read_replica, bool(entry.records)) == (replica, replica < 0)
+    for epoch in (0, 1):
+        assert (
+            await served.fetch(3, rack_id="b", session_id=7, session_epoch=epoch)
+        ).preferred_read_replica == 2
+    node.membership.leased = False
+    assert (await served.fetch(2, rack_id="b")).records
+
+
+async def test_a_follower_sends_back_to_the_leader_whatever_it_is_not_sure_of(served, node):
+    served.copy.commit()
+    served.copy.take(replace(served.copy.row, leader=2))
+    assert (await served.fetch(0, 11)).records
+    refused = [await served.fetch(0, 10), await served.fetch(4)]
+    node.membership.leased = False
+    assert {entry.error_code for entry in (*refused, await served.fetch(0))} == {E.NOT_LEADER_OR_FOLLOWER}
+
+
+def numbered(sequence):
+    return batch_of(b"x", producer_id=5_000, producer_epoch=0, base_sequence=sequence)
+
+
+async def test_a_refused_first_batch_is_not_overtaken(served):
+    served.copy.enough = False
+    assert (await served.produce(numbered(0))).error_code == E.NOT_ENOUGH_REPLICAS
+    served.copy.enough = True
+    assert [(await served.produce(numbered(number))).base_offset for number in (1, 0, 1)] == [-1, 3, 4]
+
+
+async def test_a_first_batch_that_never_returns_does_not_stop_its_producer(served):
+    served.copy.leads = False
+    for batch in (numbered(0), None, memoryview(bytes(100))):
+        assert (await served.produce(batch)).error_code == E.NOT_LEADER_OR_FOLLOWER
+    served.copy.leads = True
+    codes = [(await served.produce(numbered(9))).error_code for _ in range(BATCHES_BEHIND + 1)]
+    assert codes == [E.NOT_LEADER_OR_FOLLOWER] * BATCHES_BEHIND + [0]

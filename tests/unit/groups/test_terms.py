@@ -1,0 +1,119 @@
+"""A shard lives as long as this node leads its partition and knows what is in it."""
+
+import asyncio
+import logging
+
+import pytest
+
+from rivven.cluster.metadata.rows import Row, changed
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode
+from rivven.groups import term
+from rivven.groups.commands import CommitOffsets, JoinGroup, OffsetToCommit
+from rivven.groups.service import CoordinatorLoading, CoordinatorUnavailable, GroupCoordinator, NotCoordinator
+from rivven.groups.settings import GroupSettings
+from tests.unit.cluster.data_plane import DataPlane
+from tests.unit.cluster.held_copy import HeldCopy
+
+COMMIT = CommitOffsets("g", (OffsetToCommit("t", 0, 42, 0, ""),))
+JOIN = JoinGroup(
+    group_id="waits",
+    member_id="",
+    fresh_id="1",
+    client_id="c",
+    client_host="/h",
+    session_timeout_ms=60_000,
+    rebalance_timeout_ms=60_000,
+    protocol_type="consumer",
+    protocols=(("range", b""),),
+    require_member_id=False,
+)
+
+
+class Shard:
+    def __init__(self, plane, copy, tasks):
+        self.plane, self.copy = plane, copy
+        self.groups = GroupCoordinator(1, None, GroupSettings(), plane.clock, tasks, lambda _: True)
+
+    def elect(self, node_id):
+        self.copy.take(changed(self.copy.row, leader=node_id))
+        self.groups.follow_role(self.copy)
+
+    async def waiting(self, command):
+        task = asyncio.ensure_future(self.groups.submit(command))
+        await self.plane.settle()
+        assert not task.done()
+        return task
+
+    async def loaded_offset(self):
+        await self.plane.settle()
+        with pytest.raises(CoordinatorLoading):
+            self.groups.committed_offsets("g")
+        self.copy.commit()
+        await self.plane.settle()
+        return self.groups.committed_offsets("g")["t"][0].offset
+
+
+@pytest.fixture
+async def shard(monkeypatch):
+    monkeypatch.setattr(term, "COMMIT_SECONDS", 300)
+    plane, tasks = DataPlane(), Tasks()
+    shard = Shard(plane, HeldCopy(await plane.partition(), Row((1, 2), (1, 2), 2)), tasks)
+    shard.elect(1)
+    await plane.settle()
+    yield shard
+    await shard.groups.close()
+    await tasks.cancel_all()
+
+
+@pytest.mark.parametrize("command", [JOIN, COMMIT])
+async def test_who_waits_is_sent_to_the_new_coordinator(shard, command, caplog):
+    waiting = await shard.waiting(command)
+    shard.elect(2)
+    with pytest.raises(NotCoordinator):
+        await waiting
+    assert await shard.groups.list_groups() == []
+    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+async def test_a_new_term_waits_for_the_records_of_the_old_one(shard):
+    waiting = await shard.waiting(COMMIT)
+    shard.elect(1)
+    with pytest.raises(CoordinatorUnavailable):
+        await waiting
+    shard.elect(1)
+    assert await shard.loaded_offset() == 42
+
+
+async def test_a_decision_of_an_old_term_is_not_written_in_the_next(shard):
+    decided = asyncio.ensure_future(shard.groups.submit(COMMIT))
+    await asyncio.sleep(0)
+    shard.elect(1)
+    with pytest.raises(CoordinatorUnavailable):
+        await decided
+    assert shard.copy.log_end_offset == 0
+
+
+async def test_a_commit_that_timed_out_counts_if_the_followers_get_it_later(shard, monkeypatch):
+    monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
+    with pytest.raises(CoordinatorUnavailable):
+        await shard.groups.submit(COMMIT)
+    assert await shard.loaded_offset() == 42
+
+
+async def test_commits_are_refused_without_enough_replicas(shard):
+    shard.copy.enough = False
+    with pytest.raises(CoordinatorUnavailable):
+        await shard.groups.submit(COMMIT)
+    assert shard.copy.log_end_offset == 0
+    shard.copy.enough = True
+    waiting = await shard.waiting(COMMIT)
+    shard.copy.commit()
+    assert await waiting == (ErrorCode.NONE,)
+
+
+async def test_a_stop_does_not_wait_for_followers(shard):
+    waiting = await shard.waiting(COMMIT)
+    await shard.groups.close()
+    with pytest.raises(CoordinatorUnavailable):
+        await waiting
