@@ -28,6 +28,9 @@ _Updated = m.UpdateFeaturesResponse.UpdatableFeatureResult
 METADATA_TOPIC = "__cluster_metadata"
 """Kafka's tools ask about the metadata log as partition 0 of this topic."""
 
+PEER_LISTENER = "PEERS"
+"""The Java client refuses a name that is not in capitals."""
+
 METADATA_FEATURE = "metadata.version"
 METADATA_VERSION = 25
 """The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
@@ -83,7 +86,7 @@ class QuorumHandlers:
         for node in self._metadata.image.nodes.by_id.values():
             if node.member:
                 host, _, port = node.address.rpartition(":")
-                listener = _Described.Listener(name="peers", host=host.strip("[]"), port=int(port))
+                listener = _Described.Listener(name=PEER_LISTENER, host=host.strip("[]"), port=int(port))
                 response.nodes.append(_Described.Node(node_id=node.node_id, listeners=[listener]))
         return response
 
