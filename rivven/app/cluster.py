@@ -1,6 +1,6 @@
 """Builds the parts of a broker that make it a node of a cluster. A single node never imports this.
 
-listen for peers -> ask for a place, or found -> read the metadata log -> ask whether the place still holds
+ask for a place, or found -> read the metadata log -> ask whether the place still holds
   -> vote and catch up -> (the broker opens its partitions) -> replicate -> register
 """
 
@@ -87,6 +87,7 @@ class Cluster:
         self._greeter = Greeter(
             config.node.id, self._roster, self.links, settings.join, approve=settings.enrolment == "approve"
         )
+        self._listening = False
         self._file: MemberFile | None = None
         self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
@@ -97,20 +98,21 @@ class Cluster:
         storage, roster = self._storage, self._roster
         if self._settings.join and storage.is_new:
             with storage.locked():
-                self.links.open(roster, self._tasks, self._trail)
-                await self._greeter.enrol()
+                self._listen()
+                roster.use(MemberState(await self._greeter.enrol()))
             storage.open(roster.cluster_id)
         else:
             storage.open()
-            self.listen()
 
-    def listen(self) -> None:
-        """Accept peers. The data directory is open."""
-        self._roster.cluster_id = self._storage.cluster_id
-        self.links.open(self._roster, self._tasks, self._trail)
+    def _listen(self) -> None:
+        """Called late: until a member has read its log, it and the others would refuse each other."""
+        if not self._listening:
+            self.links.open(self._roster, self._tasks, self._trail)
+            self._listening = True
 
     async def open_metadata(self) -> MetadataService:
         """Return the metadata once it has caught up with the leader."""
+        self._roster.cluster_id = self._storage.cluster_id
         try:
             file = await self._open_member_file()
             log = await self._take_place(file)
@@ -134,6 +136,7 @@ class Cluster:
         if not storage.is_member:
             has_own = storage.files.exists(f"{config.data_dir}/{METADATA_JOURNAL}")
             if not join or (has_own and join[0] == self.links.address):
+                self._listen()
                 await found(config, self._config_path, storage, file, self.links, self._clock)
                 _log.info("founding cluster %s; others join at %s", storage.cluster_id, self.links.address)
             elif has_own:
@@ -168,7 +171,9 @@ class Cluster:
                 raise failure_of(standing, self._config.node.id)
             await log.close()
             roster.use(file.state)
-        file.state.member = await greeter.enrol()
+        self._listen()
+        file.state.member = roster.state.member or await greeter.enrol()
+        roster.use(file.state)
         greeter.rewound = False
         self._storage.remove_quorum_journal()
         await file.save()
@@ -192,6 +197,7 @@ class Cluster:
         self._roster.use(file.state)
         self._roster.committed = committed
         self.links.serve(Call.GREET, partial(self._greeter.answer, self._enrol))
+        self._listen()
         return log
 
     def _log_failed(self, reason: str) -> None:

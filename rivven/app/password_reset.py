@@ -75,7 +75,6 @@ async def _reset_as_member(config: Config, name: str) -> FirstAdmin:
         cluster = Cluster(config, None, storage, auditing.trail, clock, failures.append)
         try:
             await auditing.start()
-            cluster.listen()
             async with asyncio.timeout(MAJORITY_SECONDS):
                 metadata = await cluster.open_metadata()
             _require_user(metadata, name)

@@ -388,7 +388,7 @@ def test_a_directory_of_a_newer_format(own_directory: Path) -> None:
     ]
     content = json.loads(identity.read_text())
     key = next(name for name in content if "format" in name)
-    content[key] += 1
+    content[key] = 3
     identity.write_text(json.dumps(content))
     code, lines = refused(path)
     assert code == 5

@@ -110,7 +110,7 @@ class Greeter:
                 answer = await self._greet(address, Greeting(LEVELS), ENROL_SECONDS)
                 if answer is None:
                     raise_if_final(self.problems[address], self._node_id)
-                    line = f"waiting to join through {address}: {self.problems[address]}"
+                    line = f"waiting to join: {self.problems[address]}"
                 elif (nodes := answer[1].nodes) is not None:
                     self._roster.cluster_id = answer[0].cluster_id
                     self._roster.learn(nodes)

@@ -25,6 +25,7 @@ from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.topics import TopicDeleted
+from rivven.cluster.metadata.users import Credentials
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -125,6 +126,7 @@ class MetadataLog:
         image = self.committed.image
         if old.image.cluster_id:
             _log.info("this node was far behind: a snapshot has replaced its metadata")
+        image.of(Credentials).keep_versions(old.image.of(Credentials))
         gone = map(TopicDeleted, old.image.topics_by_id.keys() - image.topics_by_id.keys())
         events = (ImageReplaced(), *gone, *image.events())
         for listener in self.on_commit:

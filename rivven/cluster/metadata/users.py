@@ -234,6 +234,12 @@ class Credentials:
         """The image's version when the user's credentials last changed, 0 for a user without any."""
         return self._scram_versions.get(user, 0)
 
+    def keep_versions(self, old: Credentials) -> None:
+        """After a snapshot, unchanged credentials keep their versions, or their sessions would be ended."""
+        for user in self._scram_versions:
+            if set(self.verifiers(user)) == set(old.verifiers(user)):
+                self._scram_versions[user] = old.version_of(user)
+
     @property
     def user_count(self) -> int:
         return len(self._scram)
