@@ -14,7 +14,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
-from rivven.errors import DiskFull, StorageFailed
+from rivven.errors import DiskFull, RivvenError, StorageFailed
 from rivven.log.checkpoint import CheckpointKeeper, DurableEnds
 from rivven.log.committer import Committer
 from rivven.log.epoch_saver import EpochSaver
@@ -247,7 +247,18 @@ class LogContext:
 
     async def to_its_end(self, change: Coroutine[Any, Any, T]) -> T:
         """Run a change that must not stop half-way: cancelling the caller does not stop it, closing waits."""
-        return await asyncio.shield(self._unstoppable.spawn(change, "log change"))
+
+        async def outcome() -> T | RivvenError:
+            try:
+                return await change
+            except RivvenError as error:  # it is for the caller, and no failure of the task
+                return error
+
+        task: asyncio.Task[T | RivvenError] = self._unstoppable.spawn(outcome(), "log change")
+        task.add_done_callback(lambda _: change.close())
+        if isinstance(result := await asyncio.shield(task), RivvenError):
+            raise result
+        return result
 
     async def settled(self) -> None:
         """Wait until all running changes have finished."""

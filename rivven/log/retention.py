@@ -25,6 +25,8 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
 
     Raises OFFSET_OUT_OF_RANGE above the high watermark, and KAFKA_STORAGE_ERROR.
     """
+    if log.durable_end < offset <= log.committed_end:  # recovery takes all below the start for synced
+        await log.writer.flush(offset)
     if log.usable().unsaved_epochs:  # until they are saved, only their batches have them
         await log.context.epoch_saver.flush()
     loaded = log.usable()
@@ -52,6 +54,10 @@ async def delete_expired(log: PartitionLog, now_ms: int) -> int:
         await _learn_timestamps(log, loaded)
         if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             start = max(start, _new_start(log, loaded, now_ms))
+    if start > log.durable_end:  # as in `delete_records_before`
+        await log.writer.flush(start)
+        if log.usable() is not loaded:
+            return 0
     log.advance_start(start)
     if log.log_start_offset > loaded.saved_start or not loaded.notes_saved:
         await log.save_start()

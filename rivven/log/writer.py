@@ -248,8 +248,10 @@ class LogWriter:
                 if not end <= base <= last <= end + RELATIVE_OFFSET_MAX:
                     raise OffsetOutOfRange(f"a batch at offset {base} cannot follow offset {end}")
                 if count % REPLICA_BATCHES_PER_TURN == 0:
+                    queue.release()
                     await asyncio.sleep(0)
                 if base > end:
+                    queue.release()
                     await self._allow_gap(header, end, now_ms)
                 loaded = self._ending_at(end)
                 if header.leader_epoch != store.leader_epoch:
@@ -328,6 +330,8 @@ class LogWriter:
                 try:
                     cut = await on_worker(context.threads, context.readers, search)
                 except (BatchDamaged, OSError) as error:
+                    if isinstance(error, BatchDamaged):
+                        store.take_offline(f"{tail[0].data.path}, {error}")
                     raise StorageFailed(f"{tail[0].data.path}: {error}") from error
                 self._check_cut(loaded, min(offset, cut.end_offset))
                 await self._cut(loaded, tail, cut)
@@ -371,7 +375,8 @@ class LogWriter:
             job = partial(cut_and_reopen, files, context.cache, plan, tail, cut)
             opened = await on_worker(context.threads, context.janitor, job)
         except (OSError, StorageFailed) as error:
-            store.take_offline(f"the cut at offset {cut.end_offset} failed: {error}")
+            if not store.deleted:
+                store.take_offline(f"the cut at offset {cut.end_offset} failed: {error}")
             raise StorageFailed("the log of this partition is offline") from error
         store.check_usable()
         store.adopt(opened)
@@ -867,8 +872,9 @@ class WriteQueue:
         return not (self._in_flight or self._waiting or self.gathering)
 
     def release(self) -> None:
-        self.gathering = False
-        self._dispatch()
+        if self.gathering:
+            self.gathering = False
+            self._dispatch()
 
     def put(self, batch: Queued) -> None:
         """Write after everything put before."""

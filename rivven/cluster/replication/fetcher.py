@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 
 from rivven.clock import Clock
@@ -20,13 +19,14 @@ from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, de
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
+from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_records_before
 from rivven.telemetry import Metrics
 
 CALL_SECONDS = 30.0
 RETRY_SECONDS = 0.1
-PAUSE_SECONDS = 1.0
-"""A partition whose log has refused something is left alone for this time."""
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.5, 5.0
+"""A partition whose log has refused something is left alone, a little longer each time."""
 COMPLAIN_AFTER_SECONDS = 10.0
 """A leader that is gone is replaced sooner, and needs no line here."""
 POSITIONS_PER_FETCH = 512
@@ -52,13 +52,14 @@ class FollowerContext:
 class _Followed:
     """One replica in one leader epoch."""
 
-    __slots__ = ("end", "epoch", "got_damage", "newest_shared", "paused", "replica", "trimming")
+    __slots__ = ("end", "epoch", "got_damage", "newest_shared", "paused", "refusals", "replica", "trimming")
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.epoch = self.newest_shared = replica.leader_epoch
         self.end = 0
         """Where the log ends unless a write fails."""
+        self.refusals = 0
         self.got_damage = self.paused = self.trimming = False
 
     def position(self) -> Position:
@@ -76,6 +77,7 @@ class _Followed:
             start,
             log.tombstones_end,
             self.got_damage,
+            stuck=self.refusals > 1 and not self.got_damage,
         )
 
 
@@ -110,10 +112,16 @@ class Fetcher:
         if replica.key in self._storing and following.may_report(replica.log):
             followed = self._followed[replica.key]
             self._end_storing(replica.key)
-            if replica.log.log_end_offset < followed.end:
-                self._pause(followed, "its disk refused the write")
-            else:
-                self._report(followed)
+            self._appended(followed)
+
+    def _appended(self, followed: _Followed) -> None:
+        log = followed.replica.log
+        if log.log_end_offset < followed.end:
+            self._pause(followed, "its disk refused the write")
+            return
+        if following.may_report(log):
+            followed.refusals = 0
+        self._report(followed)
 
     def _end_storing(self, key: bytes) -> None:
         self._storing.discard(key)
@@ -200,8 +208,7 @@ class Fetcher:
                 saved = log.log_start_offset if log.loaded is None else log.loaded.saved_start
                 if start > saved and not followed.trimming:
                     followed.trimming = True
-                    trim = partial(delete_records_before, log, start)
-                    context.tasks.spawn(self._trim(followed, trim), f"trim {replica}")
+                    context.tasks.spawn(self._trim(followed, log, start), f"trim {replica}")
                 if part.size:
                     await self._append(followed, part, batches)
                     if (appends := appends + 1) % APPENDS_PER_TURN == 0:
@@ -220,11 +227,8 @@ class Fetcher:
             self._pause(followed, error.message)
             return
         replica.busy = followed.got_damage = False
-        if replica.log.log_end_offset < followed.end:
-            self._pause(followed, "its disk refused the write")
-        else:
-            context.metrics.replicated_bytes.value += part.size
-            self._report(followed)
+        context.metrics.replicated_bytes.value += part.size
+        self._appended(followed)
 
     # -- beside the cycle ------------------------------------------------------------------------------------
 
@@ -245,9 +249,9 @@ class Fetcher:
             replica.busy = False
             self._resume(followed)
 
-    async def _trim(self, followed: _Followed, trim: Callable[[], Awaitable[int]]) -> None:
+    async def _trim(self, followed: _Followed, log: PartitionLog, start: int) -> None:
         try:
-            await trim()
+            await delete_records_before(log, start)
         except RivvenError as error:
             _log.debug("%s: the log start is not moved yet: %s", followed.replica, error)
             await asyncio.sleep(PAUSE_SECONDS)
@@ -258,13 +262,14 @@ class Fetcher:
     def _pause(self, followed: _Followed, reason: str) -> None:
         replica = followed.replica
         followed.paused = True
+        followed.refusals += 1
         if replica.online:
             replica.log.context.log_error(f"{replica} cannot be copied from node {self._leader}: {reason}")
         self._context.tasks.spawn(self._resume_later(followed), f"pause {replica}")
 
     async def _resume_later(self, followed: _Followed) -> None:
         self._context.review(followed.replica)
-        await asyncio.sleep(PAUSE_SECONDS)
+        await asyncio.sleep(min(PAUSE_SECONDS * followed.refusals, PAUSE_SECONDS_MAX))
         self._resume(followed)
 
     def _resume(self, followed: _Followed) -> None:

@@ -277,7 +277,7 @@ class Leader:
     def _check(self, replica: Replica) -> None:
         if (leadership := replica.leadership) is not None:
             again = leadership.check(self._now, replica.log.written_end, self._lag_seconds)
-            replica.log.copied_end = leadership.copied_end(self._now - self._lag_seconds)
+            replica.log.copied_end = leadership.copied_end(self._now - self._lag_seconds, self._nodes())
             if again or replica.log.copied_end is not None:
                 self._watched[replica] = None
             self._decide(replica)

@@ -99,7 +99,9 @@ class Leadership:
         follower.moved = follower.moved or end != follower.end
         follower.node_epoch, follower.end, follower.log_start = node_epoch, end, position.log_start
         follower.awaited = False
-        if end >= follower.target:
+        if position.stuck and end < log.log_end_offset:  # producers need not wait to find that out
+            follower.lagging = True
+        elif end >= follower.target:
             follower.lagging = False
         return diverged
 
@@ -135,12 +137,12 @@ class Leadership:
             again = again or (follower.end < written_end and not follower.lagging)
         return again
 
-    def copied_end(self, since: float) -> int | None:
+    def copied_end(self, since: float, nodes: Mapping[int, Node]) -> int | None:
         """The lowest end of the followers that are catching up, and have come further since that time."""
         ends = [
             follower.end
             for node, follower in self.followers.items()
-            if node not in self.counted and follower.moved_at >= since
+            if node not in self.counted and follower.moved_at >= since and node in nodes and nodes[node].alive
         ]
         return min(ends, default=None)
 

@@ -28,6 +28,8 @@ class Position(Struct, frozen=True, array_like=True, gc=False):
     tombstones_end: int
     got_damage: bool = False
     """What the leader last sent from here was damaged."""
+    stuck: bool = False
+    """It could not store that, because its disk is full or its key is missing."""
 
 
 class Fetch(Struct, frozen=True, array_like=True, tag=0):

@@ -102,3 +102,12 @@ def test_nothing_at_or_above_the_high_watermark_is_deleted_or_rewritten() -> Non
         assert b.log.log_start_offset == 4
         with pytest.raises(OffsetOutOfRange):
             b.run(b.log.writer.truncate_to(2))
+
+
+def test_a_relaxed_log_is_synced_up_to_its_new_start() -> None:
+    """Recovery takes everything below the start for synced, and a torn page there for damage."""
+    with broker(config=TopicConfig(flush_messages=1000)) as b:
+        for _ in range(3):
+            b.append(batch_of(b"a"))
+        b.run(delete_records_before(b.log, 2))
+        assert b.log.durable_end >= 2

@@ -1,0 +1,121 @@
+"""Copies of partitions on three real nodes. The tests share one cluster, and each leaves it whole."""
+
+from __future__ import annotations
+
+import pytest
+
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from tests.conformance.process import metric
+from tests.shipped.cluster import ShippedCluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    cluster = ShippedCluster(tmp_path_factory.mktemp("copies"), settings={"log.cleaner.backoff.ms": 100})
+    for node in cluster.nodes:  # Compaction waits for a checkpoint.
+        cluster.patch(node, "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.2")
+    with cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.start()
+    shared.wait_whole()
+    return shared
+
+
+def produce(cluster, topic, *values, **arguments):
+    node = cluster.leader(topic)
+    with cluster.client(node) as client:
+        cluster.until(lambda: client.list_offset(topic, -1).error_code == 0, "a leader that serves")
+        return client.produced(topic, *values, **arguments)
+
+
+def values_at(cluster, node, topic, offset=0):
+    with cluster.client(node) as client:
+        return None if client.fetch(topic, offset).error_code else client.values(topic, offset)
+
+
+def wait_for(cluster, topic, values, offset=0):
+    cluster.until(lambda: all(values_at(cluster, node, topic, offset) == values for node in cluster.running))
+
+
+def test_a_damaged_copy_is_made_anew(cluster):
+    topic = cluster.create_topic(replicas=[(3, 1, 2)])
+    produce(cluster, topic, b"first", b"second")
+    with cluster.client() as client:
+        name = f"{client.topic_id(topic)}-0"
+    cluster[3].kill()
+    [segment] = cluster[3].directory.rglob(f"{name}/*.log")
+    segment.write_bytes(segment.read_bytes().replace(b"first", b"worst"))
+    cluster.start(3)
+    wait_for(cluster, topic, [b"first", b"second"])
+    assert f"{topic}-0 is copied anew" in cluster[3].logged()
+    cluster.until(lambda: list(segment.parents[1].glob(f"{name}*")) == [segment.parent])
+    assert metric(cluster[3], "rivven_replica_renewals_total") == 1
+
+
+def test_a_follower_behind_the_log_start_begins_there(cluster):
+    topic, asked = cluster.create_topic(replicas=[(1, 2, 3)]), m.DeleteRecordsRequest
+    produce(cluster, topic, b"0")
+    cluster[3].stop()
+    produce(cluster, topic, b"1")
+    produce(cluster, topic, b"2", b"3")
+    topics = [asked.DeleteRecordsTopic(name=topic, partitions=[asked.DeleteRecordsPartition(offset=3)])]
+    with cluster.client(cluster.leader(topic)) as client:
+        answer = client.call(ApiKey.DELETE_RECORDS, 2, asked(topics=topics, timeout_ms=30_000))
+    assert answer.topics[0].partitions[0].low_watermark == 3
+    with cluster.client(2) as client:
+        assert client.fetch(topic, 4).log_start_offset == 3
+    cluster.start(3)
+    wait_for(cluster, topic, [b"3"], 3)
+    cluster.until(lambda: values_at(cluster, 3, topic, 2) is None)
+    assert f"{topic}-0 is copied anew from offset 2" in cluster[3].logged()
+
+
+def test_a_follower_that_missed_a_tombstone_keeps_no_deleted_value(cluster):
+    topic = cluster.create_topic(
+        replicas=[(1, 2, 3)], cleanup_policy="compact", delete_retention_ms=0, max_compaction_lag_ms=100
+    )
+    produce(cluster, topic, b"secret", keys=[b"deleted"])
+    cluster[3].stop()
+    produce(cluster, topic, None, keys=[b"deleted"])
+
+    def only_other_keys():
+        produce(cluster, topic, b"other", keys=[b"other"])
+        return set(values_at(cluster, 1, topic)) == {b"other"}
+
+    cluster.until(only_other_keys)
+    cluster.start(3)
+    assert set(cluster.until(lambda: values_at(cluster, 3, topic))) == {b"other"}
+
+
+def test_an_unclean_election_loses_records_and_says_so(cluster):
+    topic = cluster.create_topic(
+        replicas=[(2, 3)], min_insync_replicas=1, unclean_leader_election_enable="true"
+    )
+    produce(cluster, topic, b"kept")
+    cluster[3].stop()
+    produce(cluster, topic, b"lost", b"lost too")
+    cluster[2].stop()
+    cluster.start(3)
+    assert produce(cluster, topic, b"new") == 1
+    cluster.start(2)
+    cluster.until(lambda: values_at(cluster, 2, topic) == [b"kept", b"new"])
+    assert metric(cluster[2], "rivven_unclean_lost_records_total") == 2
+    assert f"{topic}-0: 2 records are lost by an unclean election" in cluster[2].logged()
+
+
+def test_records_stay_readable_after_a_restart_of_all_while_a_synced_copy_is_away(cluster):
+    topic = cluster.create_topic(replicas=[(2, 3)])
+    produce(cluster, topic, b"readable")
+    cluster[3].kill()
+    cluster[2].stop()
+    cluster[1].kill()
+    cluster.start(1, 2)
+    cluster.until(lambda: values_at(cluster, 2, topic) == [b"readable"])
+    cluster.until(lambda: metric(cluster[2], "rivven_partitions_below_minimum") >= 1)

@@ -1,0 +1,389 @@
+"""Chosen events for the real drivers and logs, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from uuid import UUID
+
+import pytest
+
+from rivven.cluster.links import Peer
+from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
+from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.replication import leader, messages
+from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
+from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
+from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes, save
+from rivven.log.reader import LogReader
+from rivven.log.retention import delete_records_before
+from rivven.testing.files import CrashFiles, Fault
+from tests.simulation.replication.nodes import World, table
+
+A, B, C = (b"a", b"1"), (b"b", b"2"), (b"c", b"3")
+
+
+def simulated(scenario):
+    def test(caplog, monkeypatch):
+        world = World()
+        world.caplog, world.monkeypatch = caplog, monkeypatch
+        world.run(scenario)
+
+    return test
+
+
+def calls_of(world, owner, name):
+    calls, function = [], getattr(owner, name)
+    world.monkeypatch.setattr(
+        owner, name, lambda *args, **more: calls.append(args) or function(*args, **more)
+    )
+    return calls
+
+
+def directories(world, node):
+    return world.disks[node].list("/data/partitions")
+
+
+def gauges(world, node):
+    return {name: gauge.source() for name, gauge in world.up[node].metrics._replication.items()}
+
+
+@simulated
+async def test_followers_sync_beside_the_leader_and_share_one_read(world):
+    await world.topic()
+    await world.produce(A)
+    copy, heard, reads = world.copy(1), [], calls_of(world, LogReader, "read")
+    copy.when_committed(world.append(copy, B), heard.append)
+    while copy.log.written_end < 2:
+        world.up[1].step()
+    world.up[1].disk_stalls = True
+    await world.until(lambda: copy.follower_end(2) == copy.follower_end(3) == 2)
+    assert (heard, len(reads)) == ([], 1)
+    world.up[1].disk_stalls = False
+    await world.until(lambda: heard == [None])
+
+
+@simulated
+async def test_a_leader_without_its_lease_acknowledges_nothing_alone(world):
+    await world.topic()
+    world.cut, copy, heard, roles = {(2, 1), (3, 1)}, world.copy(1), [], []
+    world.up[1].replicas.on_role.append(lambda partition: roles.append(partition.leads))
+    for leased in (True, False):
+        world.up[1].leased = leased
+        copy.when_stored(world.append(copy, A), heard.append)
+        await asyncio.sleep(0.5)
+        assert heard == [None]
+    world.fence(1)
+    await world.until(lambda: roles == [False])
+    assert isinstance(heard[1], NotLeaderOrFollower)
+    with pytest.raises(NotLeaderOrFollower):
+        world.append(copy, A)
+
+
+@simulated
+async def test_idle_partitions_cost_nothing_not_even_in_a_fail_over(world):
+    await world.topic(*[(1, 2, 3)] * 600)
+    await asyncio.sleep(11)
+    world.seen.clear()
+    await asyncio.sleep(10)
+    assert world.seen["fetch bytes"] < 300 and not world.seen["AlterSynced"]
+    before = world.disks[2].operations
+    world.fence(1)
+    await world.whole()
+    assert world.row().leader == 2 and world.disks[2].operations == before
+    assert not any(copy.log.loaded for node in world.ids for copy in world.up[node].replicas)
+    assert world.seen["AlterSynced"] < 10
+    syncs = [calls_of(world, world.disks[2], name) for name in ("sync_all", "sync_directory")]
+    for copy in world.up[2].replicas:
+        world.append(copy, A)
+    await world.whole()
+    await world.until(lambda: not any(copy.log.loaded.unsaved_epochs for copy in world.up[2].replicas))
+    assert sum(map(len, syncs)) < 600 / 10
+
+
+@simulated
+async def test_a_partition_that_is_far_behind_holds_up_no_other(world):
+    world.monkeypatch.setattr(leader, "ANSWER_BYTES", 1)
+    await world.topic((1, 2), (1, 2))
+    world.cut = {(2, 1)}
+    for _ in range(8):
+        world.append(world.copy(1), (b"", bytes(600_000)))
+    await asyncio.sleep(0.5)
+    world.cut = set()
+    await world.produce(A, index=1)
+    assert world.copy(2).log_end_offset <= 2
+
+
+@simulated
+async def test_a_new_partition_does_not_wait_for_a_parked_fetch(world):
+    await world.topic()
+    began = world.loop.now
+    await world.topic(name="u")
+    await world.produce(A, name="u")
+    assert world.loop.now - began < leader.PARK_SECONDS / 4
+
+
+@simulated
+async def test_a_lagging_follower_leaves_but_the_minimum_stays(world):
+    await world.topic()
+    world.cut = {(3, 1)}
+    await world.produce(A)
+    assert world.row().synced == (1, 2)
+    assert gauges(world, 1) == {"leaders": 1, "under_replicated": 1, "below_minimum": 0, "lag": 1}
+    await world.until(lambda: "t-0: node 3 has left the synced set: it lags" in world.caplog.text)
+    await world.stop(2)
+    await world.until(lambda: gauges(world, 1)["below_minimum"])
+    with pytest.raises(RivvenError) as refused:
+        world.copy(1).check_replicas()
+    assert (refused.value.code, world.row().synced) == (ErrorCode.NOT_ENOUGH_REPLICAS, (1, 2))
+    world.cut = set()
+    await world.whole()
+    metrics = world.up[1].metrics
+    assert (world.row().synced, metrics.synced_joins.value, metrics.synced_leaves.value) == ((1, 3), 1, 2)
+
+
+@simulated
+async def test_a_follower_joins_under_steady_load(world):
+    topic_id = await world.topic((1,), flush_messages=1000)
+    world.decide(Reassign((((topic_id, 0), (1, 2)),)))
+    for _ in range(1000):
+        world.append(world.copy(1), A)
+        await asyncio.sleep(0.0001)
+    assert world.row().synced == (1, 2)
+
+
+@simulated
+async def test_a_follower_with_a_full_disk_steps_aside_and_comes_back(world):
+    await world.topic()
+    world.up[1].handler.__self__._lag_seconds = 1000
+    world.disks[3].faults += [
+        Fault("write", errno.ENOSPC, ".log", times=99),
+        Fault("make_directory", errno.ENOSPC, times=99),
+    ]
+    await world.produce(A)
+    world.decide(CreateTopic("u", UUID(int=999), assignments=((0, (3, 1, 2)),)))
+    await world.produce(B, name="u")
+    world.disks[3].faults.clear()
+    await world.whole()
+    assert await world.read(world.copy(3, name="u")) == {0: B}
+
+
+@simulated
+async def test_roles_do_not_wait_for_keys_and_nothing_stale_is_hosted(world):
+    topic_id = await world.topic()
+    replicas, stale = world.up[2].replicas, world.up[2].metadata.image.topics["t"]
+    world.keys[2].answering.clear()
+    world.decide(CreateTopic("u", UUID(int=999), assignments=((0, (1, 2)),)))
+    await asyncio.sleep(0.1)
+    await world.stop(1)
+    await world.produce(A)
+    await replicas.ensure(stale)
+    assert replicas.leader("t", 0).leader_epoch == 1
+    world.decide(DeleteTopic(UUID(int=999)))
+    world.decide(Reassign((((topic_id, 0), (3,)),)))
+    await asyncio.sleep(0.1)
+    made = calls_of(world, world.disks[2], "make_directory")
+    world.keys[2].answering.set()
+    await world.until(lambda: not directories(world, 2))
+    await replicas.ensure(stale)
+    assert not made
+    for index, error in ((0, NotLeaderOrFollower), (1, UnknownTopicOrPartition)):
+        with pytest.raises(error):
+            replicas.readable("t", index)
+
+
+@simulated
+async def test_copies_go_when_they_move_and_keys_only_with_the_topic(world):
+    topic_id = await world.topic(encryption_enabled="true")
+    await world.produce(A)
+    await world.stop(3)
+    world.decide(Reassign((((topic_id, 0), (1,)),)))
+    await world.start(3)
+    await world.until(lambda: not directories(world, 2) and not directories(world, 3))
+    assert not any(keys.forgotten for keys in world.keys.values())
+    world.decide(DeleteTopic(topic_id))
+    await world.until(lambda: all(keys.forgotten == [topic_id] for keys in world.keys.values()))
+
+
+@pytest.mark.parametrize("first", [1, pytest.param(2, marks=pytest.mark.slow)])
+def test_a_copy_moves_away_and_back_while_the_power_goes_at_each_step(first):
+    async def scenario(world):
+        topic_id = await world.topic((1, 2))
+        await world.produce(A, B)
+        await world.produce(B, C)
+        await delete_records_before(world.copy(1).log, 3)
+        await world.copy(1).wait_log_start(3)
+        world.up[2].power_left = step
+        for target in ((1,), (1, 2)):
+            world.decide(Reassign((((topic_id, 0), target),)))
+            await asyncio.sleep(0.3)
+        if 2 in world.up:
+            return False
+        await world.start(2)
+        await world.whole()
+        assert await world.read(world.copy(2)) == {3: C}
+        return True
+
+    step = first
+    while World(step, size=2).run(scenario):
+        step += 2
+    assert step > 30
+
+
+@simulated
+async def test_a_damaged_copy_is_kept_until_the_new_one_is_synced_or_the_topic_goes(world):
+    topic_id = await world.topic()
+    await world.produce(A)
+    for ending in ("synced", "deleted"):
+        world.cut = {(2, 1), (3, 1)} if ending == "deleted" else {(3, 1)}
+        for node, _ in world.cut:
+            world.copy(node).log.take_offline("by the test")
+        await asyncio.sleep(1)
+        assert directories(world, 3) == [f"{topic_id}-0", f"{topic_id}-0.damaged"]
+        await world.stop(3)
+        if ending == "deleted":
+            world.decide(DeleteTopic(topic_id))
+        else:
+            world.cut = set()
+        await world.start(3)
+        await asyncio.sleep(1)
+        assert directories(world, 2) == directories(world, 3) == [f"{topic_id}-0"] * (ending == "synced")
+
+
+@simulated
+async def test_damage_that_a_follower_notices_costs_the_leader_its_place(world):
+    await world.topic()
+    await world.stop(3)
+    await world.produce(A)
+    segment = world.copy(1).log.usable().active.data
+    world.disks[1].open(segment.path, "write").write([b"x"], 65)
+    await world.start(3)
+    await world.whole()
+    assert world.row().leader == 2
+    assert [await world.read(world.copy(node)) for node in world.ids] == [{0: A}] * 3
+
+
+@simulated
+async def test_a_dead_disk_hands_over_and_the_last_copy_is_never_dropped(world):
+    await world.topic((1, 2))
+    await world.produce(A)
+    world.up[1].directory.committer.fail(OSError(errno.EIO, "dead"))
+    await world.until(lambda: world.copy(2).leads)
+    world.copy(2).log.take_offline("by the test")
+    await asyncio.sleep(3)
+    assert "t-0: the only synced copy is offline" in world.caplog.text
+    assert (world.row().leader, world.copy(1).log_end_offset, world.copy(2).log_end_offset) == (-1, 1, 1)
+
+
+@simulated
+async def test_copies_that_know_more_than_the_cluster_are_kept_and_not_served(world):
+    await world.topic()
+    await world.produce(A)
+    await world.whole()
+    world.copy(3).log.begin_epoch(99, 1)
+    for node in (3, 2, 1):
+        await world.stop(node)
+    world.disks[1] = CrashFiles()  # Nobody tells the controller.
+    await world.start(1)
+    await world.start(2, 3)
+    await asyncio.sleep(3)
+    assert "there was no unclean election" in world.copy(2).log.offline_reason
+    assert "it has leader epoch 99" in world.copy(3).log.offline_reason
+    assert world.copy(2).log_end_offset == world.copy(3).log_end_offset == 1
+
+
+@simulated
+async def test_a_follower_that_missed_several_unclean_elections_counts_its_loss(world):
+    topic_id = await world.topic(min_insync_replicas=1)
+    await world.produce(A)
+    await world.stop(2)
+    await world.stop(3)
+    for node in (2, 3):
+        await world.produce(B, B)
+        await world.stop(node - 1)
+        await world.start(node)
+        assert world.decide(ElectLeaders(((topic_id, 0),), unclean=True)) == [None]
+    await world.produce(C)
+    await world.start(1, 2)
+    await world.whole()
+    assert [await world.read(world.copy(node)) for node in world.ids] == [{0: A, 1: C}] * 3
+    assert [world.up[node].metrics.unclean_lost_records.value for node in world.ids] == [2, 2, 0]
+
+
+@simulated
+async def test_a_follower_that_missed_a_tombstone_begins_anew_and_reaches_the_end_of_the_gap(world):
+    await world.topic(cleanup_policy="compact")
+    await world.produce(A, B)
+    await world.stop(3)
+    await world.produce((b"a", None))
+    await world.whole()
+    for node in (1, 1, 2, 2):
+        await world.compact(world.copy(node).log)
+    world.kill(1)
+    world.kill(2)
+    await world.start(1, 2, 3)
+    await world.whole()
+    assert table(await world.read(world.copy(3))) == dict([B])
+    assert world.up[3].metrics.replica_renewals.value == 1
+
+
+@simulated
+async def test_compaction_waits_for_a_follower_only_while_it_comes_further(world):
+    topic_id = await world.topic((1,), cleanup_policy="compact")
+    await world.produce(A, A)
+    world.disks[2].faults.append(Fault("write", errno.ENOSPC, ".log", times=99))
+    world.decide(Reassign((((topic_id, 0), (1, 2)),)))
+    for seconds, records in ((1, 2), (3, 1)):
+        await asyncio.sleep(seconds)
+        await world.compact(world.copy(1).log)
+        assert len(await world.read(world.copy(1))) == records
+
+
+@simulated
+async def test_a_follower_reaches_an_end_that_was_given_up(world):
+    await world.topic((1, 2))
+    await world.produce(A)
+    path, end = world.copy(1).log.path, 2**32
+    await world.stop(2)
+    world.kill(1)
+    save(world.disks[1], path, PartitionNotes(given_up=(GivenUp(NO_SEGMENT, 0, 0, 1, end),)))
+    await world.start(1)
+    await world.start(2)
+    await world.whole()
+    await world.produce(B)
+    world.kill(2)
+    await world.start(2)
+    await world.whole()
+    assert await world.read(world.copy(2)) == {0: A, end: B}
+    assert "is offline" not in world.caplog.text
+
+
+@simulated
+async def test_cut_files_are_few_and_go_with_their_segment(world):
+    topic_id = await world.topic()
+    for _ in range(EARLIER_FILES_MAX + 3):
+        await world.produce(A)
+        world.cut = {(2, 1), (3, 1)}
+        world.append(world.copy(1), B)
+        world.fence(1)
+        await world.whole()
+        world.cut = set()
+        world.decide(ElectLeaders(((topic_id, 0),)))
+    await world.whole()
+    log = world.copy(1).log
+    assert len(cut_names(world.disks[1].list(log.path))) == EARLIER_FILES_MAX + 1
+    await delete_records_before(log, log.log_end_offset)
+    await world.until(lambda: log.disk_bytes == 0 and not cut_names(world.disks[1].list(log.path)))
+
+
+@simulated
+async def test_malformed_and_repeated_messages_are_refused(world):
+    await world.topic()
+    repeated = messages.encode(messages.Fetch(world.up[2].epoch, 0, 0, [], [], False))
+    for request in (b"", b"\x93\x00\x01\x02", repeated):
+        with pytest.raises(RivvenError):
+            world.up[1].handler(Peer(2, "", "", b"", ""), memoryview(request))
+    for answer in (b"", messages.encode_parts([messages.Part(b"", 0, 0, 0, 0, size=1)])):
+        with pytest.raises(RivvenError):
+            list(messages.decode_answer(memoryview(answer)))
+    await world.produce(A)

@@ -1,0 +1,153 @@
+"""The rules of replication hold under faults, and the checks fail without any one of them."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import textwrap
+from collections import Counter
+
+import pytest
+
+from rivven.cluster.metadata import placement, rows
+from rivven.cluster.replication import following, leading
+from rivven.cluster.replication.leading import Leadership
+from tests.simulation.replication.rules import KINDS, PARTITION, World
+
+SEEDS = 10 * int(os.environ.get("RIVVEN_SIM_SEEDS", "100"))
+SEEDS_PER_TEST = 500
+
+
+def simulate(seeds):
+    seen = Counter()
+    for seed in seeds:
+        try:
+            World(seed, seen).run()
+        except AssertionError as error:
+            error.add_note(f"seed {seed}")
+            raise
+    return seen
+
+
+@pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_PER_TEST))
+def test_no_check_fails(first):
+    seen = simulate(range(first, first + SEEDS_PER_TEST))
+    commands = "AlterSynced DrainNode ElectLeaders FailReplicas FenceNode Reassign RegisterNode ReplaceNode"
+    assert set(+seen) == {*commands.split(), "cancelled moves", "commits", "cuts", "lost records", "restarts"}
+
+
+# The function, a piece of its source, and what takes its place.
+RULES = {
+    "a follower reports what is synced": (
+        following.may_report,
+        "log.acknowledgeable_end",
+        "log.log_end_offset",
+    ),
+    "a follower commits what it has": (following.learnt_high_watermark, "min(", "max("),
+    "a follower cuts by epoch": (following.cut_offset, "diverged.end", "log.high_watermark"),
+    "an unclean election excuses a cut": (
+        rows.elected_uncleanly,
+        "row.leader_epoch + 1",
+        "row.unclean_epoch",
+    ),
+    "damage is reported before a renewal": (following.may_renew, "reported and ", ""),
+    "logs are compared by epoch": (leading.divergence, "epoch == position.last_epoch and ", ""),
+    "dropped tombstones restart a follower": (leading.misses_tombstones, "own != theirs", "False"),
+    "a follower restarts only once": (leading.misses_tombstones, "own != theirs", "True"),
+    "the leader's own disk counts": (
+        Leadership.committed_end,
+        "log.acknowledgeable_end",
+        "log.log_end_offset",
+    ),
+    "joining replicas count": (Leadership.electable, " + joining", ""),
+    "nothing commits below the minimum": (Leadership.may_commit, "self.floor", "0"),
+    "who joins has the high watermark": (Leadership.has_caught_up, "max(high_watermark,", "max(0,"),
+    "who joins has the earlier epochs": (Leadership.has_caught_up, "self.epoch_start", "0"),
+    "a request is repeated unchanged": (Leadership.ask, "self.asked is not None", "False"),
+    "a position names the leader epoch": (Leadership.accepts, "position.leader_epoch ==", "0 <="),
+    "the set keeps its minimum": (rows._shrunk, "row.floor(rules.min_insync)", "1"),
+    "who joins has not started again": (placement._alter_synced, "(node, epoch) in lives", "True"),
+    "a request names its row": (placement._alter_synced, "change.partition_epoch", "row.partition_epoch"),
+    "a start begins a leader epoch": (rows.restarted, " - {node}", ""),
+    "a crash costs a relaxed copy its place": (rows.restarted, "not clean", "False"),
+    "a failure begins a leader epoch": (rows.failed, ", leader=row.leader", ""),
+    "a lost disk leaves the set": (rows.lost, "(node,)", "()"),
+    "a cancelled move begins a leader epoch": (rows.reassigned, ", **epoch", ""),
+    "a move waits for enough copies": (rows._ended_if_complete, "max(rules.min_insync, before)", "1"),
+}
+
+
+def switch_off(rule, monkeypatch):
+    function, piece, instead = RULES[rule]
+    source, made = textwrap.dedent(inspect.getsource(function)), {}
+    assert source.count(piece) == 1
+    exec(source.replace(piece, instead), function.__globals__, made)
+    monkeypatch.setattr(function, "__code__", made[function.__name__].__code__)
+
+
+def catching_up(kind):
+    """Node 3 is outside the synced set and has just got all records. The leader's requests are held up."""
+    world = World(KINDS.index(kind), Counter())
+    leader, follower = world.brokers[1], world.brokers[3]
+    world.calm = True
+    world.send = lambda deliver, _: (
+        world.delayed.append(deliver) if deliver.func == world.decide else deliver()
+    )
+    world.fence(follower)
+    leader.log.extend([(0, 0)])
+    if 3 not in world.row.replicas:
+        world.decide(placement.Reassign(((PARTITION, (1, 2, 3)),)))
+    world.register(follower)
+    for node in (1, 2, 2, 3):
+        world.step(world.brokers[node])
+    return world, leader, follower
+
+
+def a_crash_overtakes_the_request():
+    world, leader, follower = catching_up((3, 3, 2, False, True))
+    world.fetch(follower, leader)
+    world.crash(follower)
+    follower.log.cut(0)
+    world.register(follower)
+    world.delayed[0]()
+
+
+def the_leader_misses_a_cancelled_move():
+    world, leader, follower = catching_up((3, 2, 1, False, False))
+    world.step(follower)
+    for target in (None, (1, 2, 3)):
+        world.decide(placement.Reassign(((PARTITION, target),)))
+        world.learn(follower)
+    world.step(leader)
+    world.delayed[-1]()
+
+
+def a_request_comes_after_its_follower_is_gone():
+    world, leader, follower = catching_up((3, 3, 1, False, False))
+    world.step(follower)
+    leader.log.extend([(0, 1)])
+    for now in (0, 10):
+        leader.leadership.check(now, 2, 2)
+    for node in (1, 2, 2):
+        world.step(world.brokers[node])
+    world.delayed[0]()
+
+
+# Chance takes too long to find these.
+HISTORIES = {
+    "who joins has not started again": a_crash_overtakes_the_request,
+    "a cancelled move begins a leader epoch": the_leader_misses_a_cancelled_move,
+    "a request is repeated unchanged": a_request_comes_after_its_follower_is_gone,
+}
+
+
+@pytest.mark.parametrize("history", HISTORIES.values())
+def test_rare_histories(history):
+    history()
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_without_the_rule_a_check_fails(rule, monkeypatch):
+    switch_off(rule, monkeypatch)
+    with pytest.raises(AssertionError, match=r"^[1-9]: "):
+        HISTORIES.get(rule, lambda: simulate(range(2000)))()
