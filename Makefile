@@ -19,7 +19,7 @@ MARKS ?= not slow and not nightly
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test slow lint check coverage bench nightly pythons dist lock format clean
+.PHONY: help run cluster test slow lint check coverage bench nightly pythons dist lock format clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
@@ -27,6 +27,10 @@ help:  ## what can be made
 run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and client files are in ./data
 	@$(PYTHON) tools/environment.py run $(VENV)
 	@exec $(BIN)/rivven server --dev $(ARGS)
+
+cluster:  ## start three nodes on this machine (needs Rust once); data and client files are in ./data-cluster
+	@$(PYTHON) tools/environment.py cluster $(VENV)
+	@exec $(BIN)/rivven cluster dev $(ARGS)
 
 test:  ## the test suite without its slow and nightly parts; ends with the list of skips
 	@$(PYTHON) tools/environment.py test $(VENV)

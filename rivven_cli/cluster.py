@@ -1,16 +1,25 @@
-"""`rivven cluster`: info."""
+"""`rivven cluster`: the group, and the commands that change a running cluster."""
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
-from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.cluster_local import dev, join, recover, secret
+from rivven_cli.cluster_status import fetch, listed, node_in, status, watch, within_option
+from rivven_cli.completing import topics
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.progress import Progress
 from rivven_cli.session import Session, pass_session
 
+_node = click.argument("node", type=click.IntRange(0))
 
-@click.group()
+
+@click.group(commands=[dev, join, recover, secret, status])
 def cluster() -> None:
-    """Show the cluster and its nodes."""
+    """Show, grow, shrink and repair a cluster."""
 
 
 @cluster.command("info")
@@ -29,3 +38,194 @@ def info(session: Session, output: str) -> None:
     show_one(output, facts)
     click.echo()
     show_rows(output, nodes, ("id", "address"))
+
+
+@cluster.command()
+@_node
+@click.option(
+    "--fingerprint", metavar="KEY", help="The key in the node's own log. With it, nothing is asked."
+)
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def admit(
+    session: Session, node: int, fingerprint: str | None, yes: bool, dry_run: bool, output: str
+) -> None:
+    """Approve a node that waits to join. It can then read all metadata and change it."""
+    waiting = node_in(fetch(session), node)
+    if waiting["state"] != "waiting":
+        raise CommandFailed(f"node {node} does not wait: it is {waiting['state']}", "", Exit.REFUSED)
+    key = waiting["fingerprint"] if fingerprint is None else fingerprint
+    if fingerprint is None and not dry_run:
+        confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)
+    _change(session, node, "admit", fingerprint=key, dry_run=dry_run)
+    facts = {"node": node, "fingerprint": key, "admitted": not dry_run}
+    done(output, f"node {node} {_is(dry_run)} admitted with the key {key}", facts)
+
+
+@cluster.command()
+@_node
+@click.option("--undo", is_flag=True, help="Let the node take partitions again.")
+@click.option("--no-wait", is_flag=True, help="Return once the leaderships have moved.")
+@within_option
+@dry_run_option
+@output_option
+@pass_session
+def drain(
+    session: Session, node: int, undo: bool, no_wait: bool, within: float | None, dry_run: bool, output: str
+) -> None:
+    """Move a node's leaderships and copies to the others, and wait until it is empty."""
+    if within is not None and (undo or no_wait):
+        raise click.UsageError("--within does not go with --undo or --no-wait.")
+    copies = node_in(fetch(session), node)["copies"]
+    _change(session, node, "drain", draining=not undo, dry_run=dry_run)
+    if undo:
+        message = f"node {node} {_is(dry_run)} in use again; `rivven cluster rebalance` gives it its share"
+    elif dry_run or no_wait:
+        message = f"node {node} {_is(dry_run)} draining; {copies} copies have to move"
+    else:
+        _wait_until_empty(session, node, copies, within)
+        copies, message = 0, f"node {node} is empty; next: rivven cluster remove {node}"
+    done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
+
+
+def _wait_until_empty(session: Session, node: int, copies: int, within: float | None) -> None:
+    with Progress("copies moved") as progress:
+        for found in watch(session, within):
+            own = node_in(found, node)
+            progress.update(max(0, copies - own["copies"]), copies)
+            if not own["draining"]:
+                raise CommandFailed(f"somebody has ended the draining of node {node}")
+            if not own["copies"]:
+                return
+            if own["stranded"] >= own["copies"]:
+                raise CommandFailed(
+                    f"no node can take these copies of node {node} now: {listed(**found['stranded'])}",
+                    f"they move once you add or start a node; or: rivven cluster drain {node} --undo",
+                    Exit.REFUSED,
+                )
+
+
+@cluster.command()
+@_node
+@click.option("--force", is_flag=True, help="Even if it has copies. Their partitions then have one less.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def remove(session: Session, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
+    """Take a drained node out of the cluster for good. If it runs, it ends."""
+    _change(session, node, "remove", force=force, dry_run=True)
+    if not dry_run:
+        confirm(f"Remove node {node} for good{', with all records that only it has' if force else ''}?", yes)
+        _change(session, node, "remove", force=force)
+    done(output, f"node {node} {_is(dry_run)} removed", {"node": node, "removed": not dry_run})
+
+
+@cluster.command()
+@_node
+@click.option("--force", is_flag=True, help="Even if it has the only synced copy of a partition.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def replace(session: Session, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
+    """Give up the disk of a node that is down. It may then join with an empty one, or with a backup."""
+    _change(session, node, "replace", force=force, dry_run=True)
+    if not dry_run:
+        confirm(
+            f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
+        )
+        _change(session, node, "replace", force=force)
+    message = f"node {node} {_is(dry_run)} replaced; it can then be started with `rivven cluster join`"
+    done(output, message, {"node": node, "replaced": not dry_run})
+
+
+@cluster.command()
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def upgrade(session: Session, yes: bool, dry_run: bool, output: str) -> None:
+    """Raise the cluster to the newest level that all nodes know. Older versions then cannot join."""
+    levels = session.admin.post("/v1/cluster/upgrade", {"dry_run": True})
+    if levels["before"] != levels["after"] and not dry_run:
+        confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
+        levels = session.admin.post("/v1/cluster/upgrade")
+    message = f"the cluster {_is(dry_run)} at level {levels['after']}, the newest that all nodes know"
+    done(output, message, levels)
+
+
+@cluster.command()
+@click.option(
+    "--at-once",
+    type=click.IntRange(1, 100),
+    default=8,
+    show_default=True,
+    help="Partitions that move at a time.",
+)
+@within_option
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def rebalance(
+    session: Session, at_once: int, within: float | None, yes: bool, dry_run: bool, output: str
+) -> None:
+    """Spread copies and leaders evenly over racks and nodes. After Ctrl-C, a new run does the rest."""
+    admin = session.patient_admin(120)
+    plan = admin.get("/v1/cluster/rebalance")["items"]
+    if plan and output == "table":
+        show_rows(output, plan, ("topic", "partition", "before", "after"))
+    if plan and not dry_run:
+        confirm(f"Move {len(plan)} partitions?", yes)
+        _move(session, plan, at_once, within)
+    if not dry_run and fetch(session)["clustered"]:
+        admin.post("/v1/cluster/elections")
+    message = f"{len(plan)} partitions {'would move' if dry_run else 'have moved'}"
+    done(output, message if plan else "no copy has to move", {"moves": plan, "moved": not dry_run})
+
+
+def _move(session: Session, plan: list[Any], at_once: int, within: float | None) -> None:
+    begun = 0
+    with Progress("partitions moved") as progress:
+        for found in watch(session, within):
+            moving = found["moving"]["count"]
+            progress.update(max(0, begun - moving), len(plan))
+            if begun == len(plan) and not moving:
+                return
+            if some := plan[begun : begun + max(0, at_once - moving)]:
+                session.admin.post("/v1/cluster/rebalance", {"items": some})
+                begun += len(some)
+
+
+@cluster.command()
+@click.option("--topic", metavar="NAME", shell_complete=topics, help="Only this topic.")
+@click.option("--unclean", is_flag=True, help="Let any copy lead where none does. Records may be lost.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def elect(session: Session, topic: str | None, unclean: bool, yes: bool, dry_run: bool, output: str) -> int:
+    """Give the first replicas their leaderships back now, or end an outage with --unclean."""
+    if unclean and topic is None:
+        raise click.UsageError("--unclean needs --topic.")
+    if unclean and not dry_run:
+        confirm(f"Give up the records of {topic} that only the missing copies have?", yes)
+    counts = session.admin.post(
+        "/v1/cluster/elections", {"topic": topic, "unclean": unclean, "dry_run": dry_run}
+    )
+    message = f"{counts['elected']} partitions {'would have' if dry_run else 'have'} a new leader"
+    if counts["impossible"]:
+        message += f"; for {counts['impossible']} the node that should lead is not available"
+    done(output, message, counts)
+    return Exit.REFUSED if counts["impossible"] else Exit.OK
+
+
+def _change(session: Session, node: int, verb: str, **body: object) -> None:
+    session.admin.post(f"/v1/cluster/nodes/{node}/{verb}", body)
+
+
+def _is(dry_run: bool) -> str:
+    return "would be" if dry_run else "is"

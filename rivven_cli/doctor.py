@@ -83,6 +83,11 @@ def _cluster(connection: Connection, report: Report) -> bool:
     brokers = {Place(broker.host or "", broker.port or 0) for broker in metadata.brokers.values()}
     text = f"{len(brokers)} broker{'s' if len(brokers) != 1 else ''}, {len(metadata.topics)} topics"
     report.add(Finding("metadata", "cluster", found=text))
+    offline = sum(part.leader < 0 for topic in metadata.topics.values() for part in topic.partitions.values())
+    if offline:
+        report.add(
+            Finding("metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers")
+        )
     usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # says all that is wrong
     return all(usable)
 

@@ -26,7 +26,7 @@ COMMANDS = {
     "bench": Place("rivven_cli.bench", "bench", "Measure what a cluster takes and gives."),
     "doctor": Place("rivven_cli.doctor", "doctor", "Find out why a client cannot work, and the cure."),
     "profile": Place("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
-    "cluster": Place("rivven_cli.cluster", "cluster", "Show the cluster and its nodes."),
+    "cluster": Place("rivven_cli.cluster", "cluster", "Show, grow, shrink and repair a cluster."),
     "acl": Place("rivven_cli.acl", "acl", "Add, list and remove access rules."),
     "role": Place("rivven_cli.role", "role", "Create roles; give them to users and groups."),
     "authz": Place("rivven_cli.authz", "authz", "Explain decisions: why, who, and what somebody may."),

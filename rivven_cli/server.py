@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +27,12 @@ _config = click.option(
 _data_dir = click.option(
     "--data-dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR", help="Overrides data_dir."
 )
+ready_file_option = click.option(
+    "--ready-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Written once clients are served.",
+)
 
 
 @click.group(invoke_without_command=True)
@@ -39,12 +47,7 @@ _data_dir = click.option(
     help="With --dev: another port than 9092; 0 takes a free one.",
 )
 @_data_dir
-@click.option(
-    "--ready-file",
-    type=click.Path(path_type=Path, dir_okay=False),
-    metavar="FILE",
-    help="Written once clients are served.",
-)
+@ready_file_option
 @click.pass_context
 def server(
     ctx: click.Context,
@@ -64,7 +67,11 @@ def server(
     # Start-up only makes things that stay: collecting meanwhile took a fifth of it. `settle` turns it on
     # again.
     gc.disable()
-    config = _configuration(config_path, dev, data_dir, port)
+    return serve(_configuration(config_path, dev, data_dir, port), config_path, ready_file)
+
+
+def serve(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
+    """Run a broker until it ends, and return its exit code."""
     from rivven.app.serve import run
     from rivven.telemetry import configure_logging, get_logger
 
@@ -87,12 +94,9 @@ def init(config_path: Path | None, data_dir: Path | None, admin: str, output: st
     gc.disable()  # what is imported stays, and the process ends before there is anything to collect
     config = _configuration(config_path, False, data_dir)
     from rivven.app.first_start import init as init_admin
-    from rivven.core.failures import StartFailed
 
-    try:
+    with start_failures():
         made = init_admin(config, admin)
-    except StartFailed as failure:
-        raise CommandFailed(failure.reason, failure.hint, failure.exit_code) from None
     show_one(output, {"user": made.name, "password": made.password})
     click.echo("The password is shown once: only verifiers are stored.", err=True)
     return Exit.OK
@@ -111,15 +115,23 @@ def reset_password(config_path: Path | None, data_dir: Path | None, user: str, o
     gc.disable()
     config = _configuration(config_path, config_path is None, data_dir)
     from rivven.app.password_reset import reset_password as reset
-    from rivven.core.failures import StartFailed
 
-    try:
+    with start_failures():
         made = reset(config, user)
-    except StartFailed as failure:
-        raise CommandFailed(failure.reason, failure.hint, failure.exit_code) from None
     show_one(output, {"user": made.name, "password": made.password})
     click.echo("The password is shown once: only verifiers are stored.", err=True)
     return Exit.OK
+
+
+@contextmanager
+def start_failures() -> Iterator[None]:
+    """Turn the broker's StartFailed into the command's failure."""
+    from rivven.core.failures import StartFailed
+
+    try:
+        yield
+    except StartFailed as failure:
+        raise CommandFailed(failure.reason, failure.hint, failure.exit_code) from None
 
 
 def _configuration(

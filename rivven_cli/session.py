@@ -68,6 +68,12 @@ class Session:
 
         return AdminApi(self._find_profile(), max(seconds, self._timeout_s))
 
+    def admin_at(self, url: str) -> AdminApi:
+        """The Admin API of another node, with the same login."""
+        from rivven_client.admin import AdminApi
+
+        return AdminApi(replace(self._find_profile(), admin_url=url), self._timeout_s)
+
     def _find_profile(self) -> Profile:
         from rivven_client.profile import find_profile
 

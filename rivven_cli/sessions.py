@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, yes_option
 from rivven_cli.session import Session, pass_session
 
@@ -25,15 +26,10 @@ def session() -> None:
 @pass_session
 def list_(session: Session, principal: str | None, output: str) -> None:
     """List who is connected, how they authenticated and until when."""
-    from rivven_client.admin import path
-
-    wanted = None if principal is None else _principal(principal)
-    rows = [
-        _row(live)
-        for live in session.admin.listing(path("sessions"))
-        if wanted is None or live["principal"] == wanted
-    ]
-    show_rows(output, sorted(rows, key=lambda row: int(row["id"])), _COLUMNS)
+    wanted, everywhere = None if principal is None else _principal(principal), LiveSessions(session)
+    rows = [_row(live) for live in everywhere.fetch() if wanted in (None, live["principal"])]
+    show_rows(output, rows, _COLUMNS)
+    everywhere.require_complete()
 
 
 @session.command("kill")
@@ -48,30 +44,32 @@ def kill(
 ) -> None:
     """End sessions; answers in flight leave first. The client may connect again: to keep it out, disable the
     user or revoke its token or certificate."""
-    from rivven_client.admin import path
     from rivven_client.failures import ClientFailed, FailureKind
 
     if bool(ids) == (principal is not None):
         raise click.UsageError("Give session ids or --principal.")
-    chosen = list(ids)
+    chosen, everywhere = list(ids), LiveSessions(session)
     if principal is not None:
         name = _principal(principal)
-        chosen = [live["id"] for live in session.admin.listing(path("sessions")) if live["principal"] == name]
+        chosen = [live["id"] for live in everywhere.fetch() if live["principal"] == name]
         if not chosen:
+            everywhere.require_complete()
             raise CommandFailed(f"{name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
-        rows = [_row(live) for live in session.admin.listing(path("sessions")) if live["id"] in chosen]
+        rows = [_row(live) for live in everywhere.fetch() if live["id"] in chosen]
         show_rows(output, rows, _COLUMNS)
+        everywhere.require_complete()
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
     for live in chosen:
         try:
-            session.admin.delete(path("sessions", live))
+            everywhere.end(live)
         except ClientFailed as failure:
             # Of several sessions some may have ended by themselves meanwhile: that was the aim.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
     done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
+    everywhere.require_complete()
 
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven.text import cell
+from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import output_option, show_next, show_rows
 from rivven_cli.session import Session, pass_session
 from rivven_client.failures import ClientFailed
@@ -82,13 +83,12 @@ def _views(session: Session, interval: float, count: int | None, internal: bool)
 
 def _connections(session: Session) -> dict[str, Any]:
     """Who is connected, counted; or why that is not known."""
-    from rivven_client.admin import path
-
+    everywhere = LiveSessions(session)
     try:
         found = Counter(
-            (live["principal"], live["client_id"] or "", live["address"])
-            for live in session.admin.listing(path("sessions"))
+            (live["principal"], live["client_id"] or "", live["address"]) for live in everywhere.fetch()
         )
+        everywhere.require_complete()
     except ClientFailed as failure:
         return {"connections": None, "connections_unknown": failure.reason}
     names = TABLES["connections"]

@@ -102,6 +102,9 @@ def describe(session: Session, name: str, all_settings: bool, output: str) -> No
 @click.option(
     "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
 )
+@click.option(
+    "--replicas", type=click.IntRange(1), metavar="N", help="Copies of each partition, in a cluster."
+)
 @dry_run_option
 @output_option
 @pass_session
@@ -110,15 +113,21 @@ def alter(
     name: str,
     settings: tuple[str, ...],
     removed: tuple[str, ...],
+    replicas: int | None,
     dry_run: bool,
     output: str,
 ) -> None:
-    """Change a topic's settings; what is not named stays."""
+    """Change a topic's settings or its number of copies; what is not named stays."""
     from rivven_client.topics import alter_topic
 
     changes = name_values(settings, "--set")
+    if replicas is not None:
+        if changes or removed:
+            raise click.UsageError("--replicas does not go with --set or --unset.")
+        _alter_replicas(session, name, replicas, dry_run, output)
+        return
     if not changes and not removed:
-        raise click.UsageError("Nothing to change: give --set or --unset.")
+        raise click.UsageError("Nothing to change: give --set, --unset or --replicas.")
     if dry_run:
         from rivven_client import trials
 
@@ -127,6 +136,18 @@ def alter(
         return
     alter_topic(session.connection, name, changes, removed)
     done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
+
+
+def _alter_replicas(session: Session, name: str, replicas: int, dry_run: bool, output: str) -> None:
+    from rivven_client.admin import path
+
+    body = {"replicas": replicas, "dry_run": dry_run}
+    moves = session.patient_admin(120).post(path("cluster", "topics", name, "replicas"), body)["items"]
+    if dry_run:
+        show_rows(output, moves, ("partition", "before", "after"))
+        return
+    message = f"{len(moves)} partitions of {name} change their copies; see `rivven cluster status --wait`"
+    done(output, message, {"topic": name, "replicas": replicas, "moves": moves})
 
 
 @topic.command("delete")

@@ -12,6 +12,7 @@ import json
 import ssl
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -52,15 +53,13 @@ class AdminApi:
     """Calls routes of the broker a profile names. One connection per call: commands make few."""
 
     def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
-        url = urlsplit(profile.admin_url)
-        if url.scheme not in ("https", "http") or not url.hostname:
+        self._urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
+        """The first is in use. One that cannot be reached goes to the end."""
+        if any(url.scheme not in ("https", "http") or not url.hostname for url in self._urls):
             raise ClientFailed(
                 f"{profile.name}: admin.url is missing or not https://HOST:PORT", FailureKind.SETTINGS
             )
         self._profile = profile
-        self._scheme = url.scheme
-        self._host = url.hostname
-        self._port = url.port
         self._timeout_s = timeout_s
 
     def get(self, path: str, query: Query | None = None) -> Any:
@@ -102,19 +101,18 @@ class AdminApi:
         query: Query | None = None,
     ) -> Any:
         target = f"{path}?{urlencode(query)}" if query else path
-        headers = {"Accept": "application/json", "User-Agent": "rivven-cli", **self._authorization()}
+        headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
         content = None
         if body is not None:
             content = json.dumps(body).encode()
             headers["Content-Type"] = "application/json"
-        connection = self._connection()
         sent = False
         try:
-            connection.connect()
-            sent = method != "GET"
-            connection.request(method, target, content, headers)
-            answer = connection.getresponse()
-            text = answer.read(ANSWER_BYTES_MAX + 1)
+            with closing(self._connect()) as connection:
+                sent = method != "GET"
+                connection.request(method, target, content, headers | self._authorization())
+                answer = connection.getresponse()
+                text = answer.read(ANSWER_BYTES_MAX + 1)
         except TimeoutError:
             raise ClientFailed(
                 f"{self._where} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT
@@ -127,8 +125,6 @@ class AdminApi:
             raise (OutcomeUnknown if sent else Unavailable)(
                 f"cannot talk to the Admin API at {self._where} ({reason})", FailureKind.UNREACHABLE
             ) from None
-        finally:
-            connection.close()
         return self._answer(answer.status, text)
 
     def _answer(self, status: int, text: bytes) -> Any:
@@ -152,14 +148,28 @@ class AdminApi:
 
     @property
     def _where(self) -> str:
-        return self._profile.admin_url
+        return self._urls[0].geturl()
+
+    def _connect(self) -> http.client.HTTPConnection:
+        """Connect to the first node that can be reached. Raises the OSError of the last."""
+        untried = len(self._urls)
+        while True:
+            connection, untried = self._connection(), untried - 1
+            try:
+                connection.connect()
+                return connection
+            except OSError as error:
+                connection.close()
+                if not untried or isinstance(error, ssl.SSLCertVerificationError):
+                    raise
+                self._urls = self._urls[1:] + self._urls[:1]
 
     def _connection(self) -> http.client.HTTPConnection:
-        if self._scheme == "http":
-            return http.client.HTTPConnection(self._host, self._port, timeout=self._timeout_s)
-        return http.client.HTTPSConnection(
-            self._host, self._port, timeout=self._timeout_s, context=self._tls_context()
-        )
+        url, seconds = self._urls[0], self._timeout_s
+        host = url.hostname or ""
+        if url.scheme == "http":
+            return http.client.HTTPConnection(host, url.port, timeout=seconds)
+        return http.client.HTTPSConnection(host, url.port, timeout=seconds, context=self._tls_context())
 
     def _tls_context(self) -> ssl.SSLContext:
         settings = self._profile.settings
@@ -184,7 +194,7 @@ class AdminApi:
     def _authorization(self) -> dict[str, str]:
         """A token if the profile has one, else user and password; nothing over plain HTTP."""
         profile = self._profile
-        if self._scheme != "https":
+        if self._urls[0].scheme != "https":
             return {}
         if profile.admin_token:
             return {"Authorization": f"Bearer {profile.admin_token}"}

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.topics import offsets_at, partition_numbers
+from rivven_client.topics import led_partitions, offsets_at, partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
@@ -164,7 +164,8 @@ def _with_ends(connection: Connection, parts: Sequence[TopicPartition]) -> tuple
         by_topic.setdefault(part.topic, []).append(part.partition)
     for topic, numbers in by_topic.items():
         try:
-            found = offsets_at(connection, topic, numbers, OffsetSpec.latest())
+            led = sorted(set(numbers).intersection(led_partitions(connection, topic)))
+            found = offsets_at(connection, topic, led, OffsetSpec.latest())
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise

@@ -63,7 +63,8 @@ def look(connection: Connection, *, internal: bool = False) -> Look:
         (name, number)
         for name, topic in metadata.topics.items()
         if internal or not name.startswith("__")
-        for number in topic.partitions
+        for number, partition in topic.partitions.items()
+        if partition.leader >= 0
     ]
     ends = _ends(connection, partitions)
     return Look(time.monotonic(), metadata.cluster_id or "", len(metadata.brokers), ends, _groups(connection))

@@ -18,6 +18,7 @@ from typing import Any
 
 FILE_BYTES_MAX = 1_048_576  # a client file has ten lines; stops a wrong path from filling memory
 DEV_PROPERTIES = Path("data/dev/client.properties")
+_DEV_CLUSTER_PROPERTIES = Path("data-cluster/dev/client.properties")
 
 SECRETS = frozenset(
     {
@@ -57,7 +58,7 @@ class Profile:
     name: str
     settings: Mapping[str, str] = field(repr=False)
     admin_url: str = ""
-    """https://HOST:PORT of the Admin API; empty where none is named."""
+    """https://HOST:PORT of the Admin API, or those of several nodes with commas; empty where none is named."""
     admin_token: str = field(default="", repr=False)
     """A bearer token for the Admin API, instead of user and password."""
     jwt_source: Callable[[], tuple[str, float]] | None = field(default=None, repr=False)
@@ -120,8 +121,10 @@ def stored_profile(
         found = read_profile(stored, name, env)
         if found is not None:
             return found
-    dev = directory / DEV_PROPERTIES
-    return read_properties(dev) if dev.is_file() else None
+    files = [directory / name for name in (DEV_PROPERTIES, _DEV_CLUSTER_PROPERTIES)]
+    # Every start replaces a file in its folder, so the newer folder belongs to what was started last.
+    dev = max(filter(Path.is_file, files), key=lambda file: file.parent.stat().st_mtime_ns, default=None)
+    return None if dev is None else read_properties(dev)
 
 
 def read_properties(path: Path) -> Profile:

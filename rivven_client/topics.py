@@ -71,7 +71,7 @@ def describe_topic(connection: Connection, name: str) -> TopicInfo:
 
     futures = connection.admin().describe_topics(TopicCollection([name]))
     description = connection.result(futures[name], name)
-    numbers = [part.id for part in description.partitions]
+    numbers = _led(description)
     earliest, latest = _offsets(connection, name, numbers)
     parts = tuple(
         PartitionInfo(
@@ -166,10 +166,23 @@ def partition_numbers(connection: Connection, name: str) -> list[int]:
     return sorted(part.id for part in connection.result(future, name).partitions)
 
 
+def led_partitions(connection: Connection, name: str) -> list[int]:
+    """The partitions that have a leader. Asking others for their offsets would wait in vain."""
+    from confluent_kafka import TopicCollection
+
+    return _led(connection.result(connection.admin().describe_topics(TopicCollection([name]))[name], name))
+
+
+def _led(description: Any) -> list[int]:
+    return [part.id for part in description.partitions if part.leader is not None and part.leader.id >= 0]
+
+
 def offsets_at(connection: Connection, name: str, partitions: Sequence[int], spec: Any) -> dict[int, int]:
     """The offset of each partition for a confluent_kafka OffsetSpec."""
     from confluent_kafka import TopicPartition
 
+    if not partitions:
+        return {}
     futures = connection.admin().list_offsets({TopicPartition(name, number): spec for number in partitions})
     return {part.partition: connection.result(future, name).offset for part, future in futures.items()}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 from rivven import __version__
@@ -37,6 +38,8 @@ from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain
 
 if TYPE_CHECKING:
+    from rivven.cluster.change_feed import ChangeFeed
+    from rivven.cluster.links import Membership
     from rivven.http.admin.hygiene import AsgiApplication
     from rivven.keys.operations import KeyService
 
@@ -80,6 +83,7 @@ class Administration:
         chain: AuthorizerChain,
         roles: RoleDirectory,
         metadata: MetadataService,
+        membership: Membership | None,
         sessions: Sessions,
         auditing: Auditing,
         network: Network,
@@ -119,6 +123,8 @@ class Administration:
             clock=self._clock,
             entropy=os.urandom,
             audit_signing=audit_signing,
+            changes=self._changes(metadata),
+            membership=membership,
             keys=keys,
             broker_secrets=secrets,
         )
@@ -139,6 +145,19 @@ class Administration:
         """Stop accepting, finish, close."""
         if self._server is not None:
             await self._server.stop()
+
+    def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
+        """A single node keeps changes only once somebody asks. In a cluster, a watch may move here."""
+
+        @cache
+        def feed() -> ChangeFeed:
+            from rivven.cluster.change_feed import ChangeFeed
+
+            return ChangeFeed(metadata, self._clock.now_ms())
+
+        if self._config.cluster is not None:
+            feed()
+        return feed
 
     def _tell_clients(self) -> None:
         """Write the Admin API's current address to the development profile."""

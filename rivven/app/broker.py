@@ -239,6 +239,7 @@ class Broker:
             chain=chain,
             roles=roles,
             metadata=metadata,
+            membership=self._cluster.membership if self._cluster else None,
             sessions=self._sessions,
             auditing=self._auditing,
             network=self._network,

@@ -222,6 +222,7 @@ class Cluster:
         Replication(
             replicas, metadata, self.membership, self.links, self._clock, self._tasks, metrics
         ).start()
+        _watch(self.membership, metadata, metrics)
 
     async def register(self, endpoints: dict[str, tuple[str, int]], admin: str, sessions: Sessions) -> None:
         """Tell the cluster that this node serves. `admin` is the bound address of its Admin API."""
@@ -306,3 +307,17 @@ class Cluster:
         await self._tasks.cancel_all()
         if self._file is not None:
             self._file.close()
+
+
+def _watch(membership: NodeMembership, metadata: MetadataService, metrics: Metrics) -> None:
+    metrics.watch_membership(
+        has_leader=lambda: int(membership.controller >= 0),
+        is_leader=lambda: int(membership.controller == membership.node_id),
+        leased=lambda: int(membership.leased),
+        nodes=lambda: sum(bool(node.software) for node in metadata.image.nodes.by_id.values()),
+        nodes_alive=lambda: len(metadata.image.nodes.alive),
+        applied_index=lambda: metadata.index,
+        partitions_without_leader=lambda: sum(
+            1 for topic in metadata.image.topics.values() for row in topic.rows if row.leader < 0
+        ),
+    )

@@ -116,10 +116,10 @@ async def _ensure_dev_admin(config: Config, metadata: MetadataService, address: 
             ExitCode.DATA_DIRECTORY,
         ) from None
     await _store(metadata, admin)
-    return first_start_lines(directory, admin, address, _command())
+    return first_start_lines(directory, admin, address, typed_command())
 
 
-def _command() -> str:
+def typed_command() -> str:
     """The command that runs `rivven` for this user. It is the bare name only if the shell would find it."""
     started = Path(sys.argv[0])
     if started.name == "__main__.py":

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from rivven.app.auditing import Auditing
+from rivven.app.engine import require_engine
 from rivven.app.network import asks_for_certificates
 from rivven.clock import SystemClock
 from rivven.config.models import Config
@@ -55,6 +56,7 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
     if config.cluster is not None:
         from rivven.peers.network import PeerNetwork  # only a cluster needs it
 
+        yield require_engine
         yield partial(PeerNetwork, config, None, clock)
     yield partial(load_mechanisms, config)
     yield partial(_key_provider, config)

@@ -124,6 +124,21 @@ def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
     return [f"Development server on {bootstrap_servers} (SASL_SSL, {MECHANISM}); its login is in {client}."]
 
 
+def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
+    """What every start of a development cluster shows."""
+    client = _shown(directory / CLIENT_FILE)
+    if client != "data-cluster/dev/client.properties":
+        command = f"{command} --command-config {client}"
+    return [
+        f"Development cluster on {bootstrap_servers} (SASL_SSL, {MECHANISM}).",
+        f"Its login is in {client}. Kill a node to see what happens; Ctrl-C ends all.",
+        "",
+        f"    {command} cluster status",
+        f"    {command} topic create hello",
+        f"    kcat -F {client} -L",
+    ]
+
+
 def _lines(pairs: Iterable[tuple[str, str]]) -> str:
     return "".join(f"{key}={value}\n" for key, value in pairs)
 

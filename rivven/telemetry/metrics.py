@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from rivven.telemetry.instruments import Histogram
+from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.replication_metrics import ReplicationMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
 
 
-class Metrics(SecurityMetrics, ReplicationMetrics, StorageMetrics):
+class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics):
     """The broker's metrics. Belongs to the event loop except `commit_round`, which the committer thread
     calls."""
 
@@ -29,6 +30,7 @@ class Metrics(SecurityMetrics, ReplicationMetrics, StorageMetrics):
         self._define_storage()
         self._define_replication()
         self._define_loop()
+        self._define_membership()
 
     # --- what components report -----------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.metadata.users import Credentials
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
-from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.member import Member
 from rivven.machine.replicated import NotLeading, OutcomeUnknown, ReplicatedRunner
@@ -253,10 +253,8 @@ class MetadataLog:
             return NotLeading()
         voters = set(map(node_of, status.voters))
         others = voters & self.committed.image.nodes.alive - {command.node_id}
-        if command.node_id in voters and 2 * len(others) <= len(voters):
-            return InvalidRequest(
-                f"without node {command.node_id} the voters have no majority; drain it, or start the others"
-            )
+        if refusal := self.committed.image.nodes.needed_voter(command.node_id, voters):
+            return refusal
         if command.node_id == self.leader:
             self.member.transfer_to(next(voter for voter in status.voters if node_of(voter) in others))
             return NotLeading()

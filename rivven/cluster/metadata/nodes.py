@@ -152,6 +152,14 @@ class Nodes:
             raise RivvenError(f"there is no node {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED)
         return self.by_id[node_id]
 
+    def needed_voter(self, node_id: int, voters: set[int]) -> RivvenError | None:
+        """The refusal to remove a node, if the live voters have no majority without it."""
+        if node_id in voters and 2 * len(voters & self.alive - {node_id}) <= len(voters):
+            return InvalidRequest(
+                f"without node {node_id} the voters have no majority; drain it, or start the others"
+            )
+        return None
+
     def check_levels(self, node_id: int, levels: tuple[int, int]) -> None:
         if not levels[0] <= self.level <= levels[1]:
             raise RivvenError(

@@ -1,4 +1,4 @@
-"""Routes about the broker itself: metrics, health, who the caller is, cluster, listeners, certificates."""
+"""Routes about the broker itself: metrics, health, who the caller is, listeners, certificates."""
 
 from __future__ import annotations
 
@@ -44,15 +44,6 @@ class Caller(BaseModel):
     address: str
 
 
-class ClusterInfo(BaseModel):
-    """The cluster and this node."""
-
-    cluster_id: str
-    node_id: int
-    version: str
-    started_at_ms: int
-
-
 class ListenerInfo(BaseModel):
     """One Kafka listener."""
 
@@ -89,14 +80,6 @@ def routes(broker: BrokerView) -> list[Route]:
             raise Problem(503, "not ready")
         return Readiness(ready=True)
 
-    async def cluster(_call: AdminRequest) -> ClusterInfo:
-        return ClusterInfo(
-            cluster_id=broker.cluster_id,
-            node_id=broker.node_id,
-            version=broker.version,
-            started_at_ms=broker.started_at_ms,
-        )
-
     async def listeners(call: AdminRequest) -> Listing[ListenerInfo]:
         return page(broker.listeners(), lambda topic: topic.name, _listener, call.query)
 
@@ -118,7 +101,6 @@ def routes(broker: BrokerView) -> list[Route]:
             "Whom the broker takes you for",
             Caller,
         ),
-        Route("GET", "/v1/cluster", DESCRIBE, cluster, "The cluster and this node", ClusterInfo),
         Route(
             "GET",
             "/v1/listeners",

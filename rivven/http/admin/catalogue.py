@@ -9,7 +9,10 @@ from rivven.http.admin import (
     audit,
     authz,
     broker,
+    cluster,
+    cluster_status,
     keys,
+    metadata,
     policies,
     quotas,
     revocations,
@@ -31,6 +34,9 @@ def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route
     explainer = Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
     rows = [
         *broker.routes(services.broker),
+        *cluster_status.routes(services.broker, services.metadata, services.membership),
+        *cluster.routes(services.metadata, services.membership),
+        *metadata.routes(services.metadata, services.changes),
         *sessions.routes(services.sessions),
         *tokens.routes(services.tokens),
         *revocations.routes(services.metadata),

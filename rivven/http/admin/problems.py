@@ -98,6 +98,7 @@ _STATUS_BY_CODE: dict[int, tuple[ErrorCode, ...]] = {
         ErrorCode.UNKNOWN_TOPIC_ID,
         ErrorCode.GROUP_ID_NOT_FOUND,
         ErrorCode.RESOURCE_NOT_FOUND,
+        ErrorCode.BROKER_ID_NOT_REGISTERED,
         ErrorCode.DELEGATION_TOKEN_NOT_FOUND,
         ErrorCode.TRANSACTIONAL_ID_NOT_FOUND,
     ),
@@ -112,6 +113,7 @@ _STATUS_BY_CODE: dict[int, tuple[ErrorCode, ...]] = {
     503: (
         ErrorCode.REQUEST_TIMED_OUT,
         ErrorCode.NOT_CONTROLLER,
+        ErrorCode.BROKER_NOT_AVAILABLE,
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
         ErrorCode.KAFKA_STORAGE_ERROR,
     ),

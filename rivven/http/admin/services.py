@@ -24,6 +24,8 @@ from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.audit.reading import EventFilter
+    from rivven.cluster.change_feed import ChangeFeed
+    from rivven.cluster.links import Membership
     from rivven.keys.operations import KeyService, Signing
 
 
@@ -76,5 +78,8 @@ class AdminServices(Struct, frozen=True):
     entropy: Entropy
     broker_secrets: SecretService
     audit_signing: Signing
+    changes: Callable[[], ChangeFeed]
+    membership: Membership | None
+    """None on a single node."""
     keys: KeyService | None = None
     """None on a broker that never encrypted anything."""

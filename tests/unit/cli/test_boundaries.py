@@ -13,6 +13,8 @@ MAY_IMPORT_THE_BROKER = {
     "audit.py",
     "audit_follow.py",
     "server.py",
+    "cluster_local.py",
+    "cluster_status.py",
     "config.py",
     "log.py",
     "authz_try.py",

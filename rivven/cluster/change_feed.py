@@ -1,0 +1,86 @@
+"""The newest changes of the metadata, kept in memory for programs that watch it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from itertools import takewhile
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.placement import RECOVERY_LEAP
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEvent
+
+KEPT_ITEMS_MAX = 10_000
+"""Events, and the rows, rules and members in them. The newest change is kept whatever its size."""
+
+_HISTORY = 1 << 40
+"""Indexes that are this far apart belong to different histories."""
+
+
+class Change(NamedTuple):
+    """The events of one command. `topics` has the names that they concern, which may be deleted since."""
+
+    at: int
+    events: tuple[Any, ...]
+    topics: dict[UUID, str]
+    items: int
+
+
+class ChangeFeed:
+    """Keeps what is committed from its creation on. Belongs to the event loop."""
+
+    def __init__(self, metadata: MetadataService, now_ms: int) -> None:
+        self._metadata = metadata
+        # A single node counts its entries anew at each start, so the time keeps its indexes apart.
+        self._base = 0 if metadata.image.nodes.by_id else now_ms * 1000
+        self._committed = asyncio.Event()
+        self._begin()
+        metadata.on_commit(self._note)
+
+    @property
+    def index(self) -> int:
+        """The place of the image. It leaps at a recovery, which uses the indexes of lost entries again."""
+        recoveries = self._metadata.image.nodes.counter // RECOVERY_LEAP
+        return self._base + recoveries * _HISTORY + self._metadata.index
+
+    def since(self, index: int) -> list[Change] | None:
+        """The later changes, or None if they are not all kept. Another node may be ahead of this one."""
+        if not self._oldest <= index <= self.index + (0 if self._base else _HISTORY // 2):
+            return None
+        return list(takewhile(lambda change: change.at > index, reversed(self._changes)))[::-1]
+
+    async def wait(self, seconds: float) -> None:
+        """Return after the next commit, or after that time."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._committed.wait()
+
+    def _begin(self) -> None:
+        self._oldest, self._items = self.index, 0
+        self._changes: deque[Change] = deque()
+        self._names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
+
+    def _note(self, events: tuple[Any, ...]) -> None:
+        self._committed.set()
+        self._committed.clear()
+        if events and isinstance(events[0], ImageReplaced):
+            self._begin()
+            return
+        topics, items = {}, len(events)
+        for event in events:
+            items += sum(len(getattr(event, name, ())) for name in ("rows", "bindings", "members", "uses"))
+            if isinstance(event, TopicCreated):
+                self._names[event.topic_id] = event.name
+            if isinstance(event, TopicEvent):
+                topics[event.topic_id] = self._names[event.topic_id]
+            if isinstance(event, TopicDeleted):
+                del self._names[event.topic_id]
+        self._items += items
+        while self._changes and self._items > KEPT_ITEMS_MAX:
+            dropped = self._changes.popleft()
+            self._oldest, self._items = dropped.at, self._items - dropped.items
+        self._changes.append(Change(self.index, events, topics, items))

@@ -1,0 +1,277 @@
+"""Routes that change a cluster: its nodes, its level, and the places and leaders of partitions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Filter, Permission
+from rivven.audit.events import Fact
+from rivven.cluster.metadata.assignment import DEFAULT_COPIES, check_replicas
+from rivven.cluster.metadata.balance import Move, plan_copies, plan_rebalance
+from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
+from rivven.cluster.metadata.placement import (
+    DrainNode,
+    ElectLeaders,
+    Placement,
+    Reassign,
+    RemoveNode,
+    ReplaceNode,
+)
+from rivven.cluster.metadata.rows import NO_LEADER
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.core.turns import this_turn
+from rivven.errors import InvalidRequest
+from rivven.http.admin.large_answers import JSON, require_on_topics, with_items
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Raw, Route
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership
+
+PARTITIONS_PER_COMMAND = 100
+
+
+class Trial(Input):
+    """A change that can be tried first."""
+
+    dry_run: bool = Field(default=False, description="Only check it.")
+
+
+class NodeAdmission(Trial):
+    """The approval of a node that waits."""
+
+    fingerprint: str = Field(pattern="^[0-9a-f]{64}$", description="As the node's own log shows it.")
+
+
+class Draining(Trial):
+    """Whether a node gives up its leaderships and copies."""
+
+    draining: bool = Field(default=True, description="False ends it; what has moved does not come back.")
+
+
+class NodeLoss(Trial):
+    """The end of a node or of its disk."""
+
+    force: bool = Field(default=False, description="Give up the copies that would otherwise prevent it.")
+
+
+class PlannedMove(Input):
+    """One item of a plan. It is refused if the replicas are neither as before nor as after."""
+
+    topic: str = Field(max_length=249)
+    partition: int = Field(ge=0)
+    before: list[int] = Field(max_length=NODES_MAX)
+    after: list[int] = Field(max_length=NODES_MAX)
+
+
+class Moves(Trial):
+    """Reassignments to begin now."""
+
+    items: list[PlannedMove] = Field(min_length=1, max_length=PARTITIONS_PER_COMMAND)
+
+
+class Copies(Trial):
+    """A topic's new replication factor."""
+
+    replicas: int = Field(ge=1, le=NODES_MAX)
+
+
+class Election(Trial):
+    """Makes first replicas the leaders."""
+
+    topic: str | None = Field(default=None, max_length=249, description="Null means all topics.")
+    unclean: bool = Field(
+        default=False, description="Instead let any copy lead where none does. Records may be lost."
+    )
+
+
+class Elected(BaseModel):
+    """Counts of partitions."""
+
+    elected: int
+    impossible: int = Field(description="The replica that should lead is down, drained or not in sync.")
+
+
+class Levels(BaseModel):
+    """The level of the cluster."""
+
+    before: int
+    after: int
+
+
+class _Changes:
+    def __init__(self, metadata: MetadataService, membership: Membership | None) -> None:
+        self._metadata = metadata
+        self._membership = membership
+
+    def _cluster(self) -> Membership:
+        if self._membership is None:
+            raise InvalidRequest("this broker is a single node: its configuration has no section cluster")
+        return self._membership
+
+    async def _submit(self, call: AdminRequest, command: Any) -> Any:
+        cluster = self._cluster()
+        if not call.body.dry_run:
+            return await self._metadata.submit(command)
+        voters = {member.node_id for member in (await cluster.quorum()).members if member.voter}
+        image = self._metadata.image
+        if isinstance(command, RemoveNode) and (refusal := image.nodes.needed_voter(command.node_id, voters)):
+            raise refusal
+        family = image.nodes if isinstance(command, Nodes.commands) else image.of(Placement)
+        return family.decide(command, image, call.now_ms)[1]
+
+    async def of_node(self, command: type, call: AdminRequest) -> None:
+        """The members of the body have the names of the command's fields."""
+        if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
+            raise not_found("a node is named by its id")
+        await self._submit(call, command(int(call.path["node"]), **call.body.model_dump(exclude={"dry_run"})))
+
+    async def upgrade(self, call: AdminRequest) -> Levels:
+        return Levels(
+            before=self._metadata.image.nodes.level, after=await self._submit(call, UpgradeCluster())
+        )
+
+    async def plan(self, call: AdminRequest) -> Raw:
+        call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
+        if self._membership is not None:
+            await self._membership.quorum()
+        image = self._metadata.image
+        topics = list(image.topics.values())
+        await require_on_topics(call, list(image.topics), Operation.DESCRIBE)
+        return await _listed(await this_turn().through(plan_rebalance(image.nodes, topics)))
+
+    async def move(self, call: AdminRequest) -> None:
+        self._cluster()
+        moves = [
+            Move(item.topic, item.partition, tuple(item.before), tuple(item.after))
+            for item in call.body.items
+        ]
+        await require_on_topics(call, {move.topic for move in moves}, Operation.DESCRIBE)
+        check_replicas(self._metadata.image.nodes, (move.after for move in moves))
+        await self._reassign(call, moves)
+
+    async def copies(self, call: AdminRequest) -> Raw:
+        call.require(Operation.DESCRIBE, ResourceType.TOPIC, call.path["topic"])
+        image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
+        if copies > 1:
+            self._cluster()
+        if topic.internal and copies < DEFAULT_COPIES:
+            raise InvalidRequest(f"the broker's own topics keep {DEFAULT_COPIES} copies where they can")
+        moves = await this_turn().through(plan_copies(image.nodes, image.of(Topics), topic, copies))
+        await self._reassign(call, moves)
+        return await _listed(moves)
+
+    async def _reassign(self, call: AdminRequest, moves: Sequence[Move]) -> None:
+        async for some in this_turn().slices(moves, PARTITIONS_PER_COMMAND):
+            targets = []
+            for name, index, before, after in some:
+                topic = self._topic(name)
+                if index >= len(topic.rows) or topic.rows[index].target not in (before, after):
+                    raise InvalidRequest(f"{name}-{index} is not where the plan expects it; plan again")
+                targets.append(((topic.topic_id, index), after))
+            for error in await self._submit(call, Reassign(tuple(targets))):
+                if error is not None:
+                    raise error
+
+    async def elect(self, call: AdminRequest) -> Elected:
+        name, unclean, turn = call.body.topic, call.body.unclean, this_turn()
+        if name is not None:
+            call.require(Operation.DESCRIBE, ResourceType.TOPIC, name)
+        elif unclean:
+            raise InvalidRequest("an unclean election needs the name of a topic")
+        await self._submit(call, ElectLeaders(()))  # This brings the image up to date.
+        topics = list(self._metadata.image.topics.values()) if name is None else [self._topic(name)]
+        due, errors = [], []
+        async for (topic,) in turn.slices(topics, 1):
+            due += [
+                (topic.topic_id, index)
+                for index, row in enumerate(topic.rows)
+                if (row.leader == NO_LEADER if unclean else row.leader != row.replicas[0])
+            ]
+        async for some in turn.slices(due, PARTITIONS_PER_COMMAND):
+            errors += await self._submit(call, ElectLeaders(tuple(some), unclean))
+        return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
+
+    def _topic(self, name: str) -> Topic:
+        if name not in self._metadata.image.topics:
+            raise not_found(f"there is no topic {name}")
+        return self._metadata.image.topics[name]
+
+
+async def _listed(moves: Sequence[Move]) -> Raw:
+    return await with_items({}, (dict(zip(PlannedMove.model_fields, move, strict=True)) for move in moves))
+
+
+def routes(metadata: MetadataService, membership: Membership | None) -> list[Route]:
+    changes = _Changes(metadata, membership)
+    of_nodes: list[tuple[str, type, type[Trial], str]] = [
+        ("admit", AdmitNode, NodeAdmission, "Approve a node that waits to join"),
+        ("drain", DrainNode, Draining, "Move everything off a node, or stop doing so"),
+        ("remove", RemoveNode, NodeLoss, "Take a node out of the cluster"),
+        ("replace", ReplaceNode, NodeLoss, "Give up the disk of a node, so that it can join again"),
+    ]
+    planning = Filter("describe on the cluster and on every topic")
+    return [
+        *(
+            _change(
+                f"nodes/{{node}}/{verb}",
+                partial(changes.of_node, command),
+                summary,
+                body,
+                None,
+                "node:{node}",
+            )
+            for verb, command, body, summary in of_nodes
+        ),
+        _change("upgrade", changes.upgrade, "Raise the level to what all nodes know", Trial, Levels),
+        Route(
+            "GET", "/v1/cluster/rebalance", planning, changes.plan, "Plan moves that level the nodes", JSON
+        ),
+        _change("rebalance", changes.move, "Begin some moves of a plan", Moves, None),
+        _change("elections", changes.elect, "Elect leaders of partitions", Election, Elected),
+        _change(
+            "topics/{topic}/replicas",
+            changes.copies,
+            "Change the number of copies",
+            Copies,
+            JSON,
+            "topic:{topic}",
+        ),
+    ]
+
+
+def _change(
+    path: str,
+    handler: Handler,
+    summary: str,
+    body: type[Trial],
+    response: type[BaseModel] | Media | None,
+    target: str = "cluster",
+) -> Route:
+    return Route(
+        "POST",
+        f"/v1/cluster/{path}",
+        Permission(Operation.ALTER),
+        handler,
+        summary,
+        response,
+        request=body,
+        status=200 if response else 204,
+        audited="cluster_change",
+        target=target,
+        facts=_facts,
+    )
+
+
+def _facts(call: AdminRequest) -> dict[str, Fact]:
+    facts: dict[str, Fact] = call.body.model_dump(exclude={"items"}, exclude_none=True)
+    if isinstance(call.body, Moves):
+        facts["moves"] = [f"{move.topic}-{move.partition} to {move.after}" for move in call.body.items]
+    return facts

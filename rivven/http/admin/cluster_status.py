@@ -1,0 +1,205 @@
+"""The route that says how the cluster is. Without a quorum it answers from what this node last knew."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Literal
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission
+from rivven.cluster.metadata.assignment import DEFAULT_COPIES
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.metadata.rows import NO_LEADER, Row, without
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.core.turns import this_turn
+from rivven.errors import RivvenError
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import BrokerView
+from rivven.rights.access import Access
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership, Quorum, QuorumMember
+
+NAMES_MAX = 100
+SILENT_MS = 1_500
+"""A node that has missed three heartbeats is probably gone, though it is not fenced yet."""
+
+State = Literal["up", "silent", "down", "joining", "waiting", "replaced"]
+
+
+class NodeInfo(BaseModel):
+    """One node. What only the metadata leader knows is null without a quorum."""
+
+    id: int
+    state: State = Field(description="waiting: for approval. replaced: until it joins as a new member.")
+    version: str
+    copies: int = Field(description="Partitions of which it has a replica.")
+    leads: int
+    draining: bool = False
+    stranded: int = Field(default=0, description="Copies that cannot leave it, though it is drained.")
+    voter: bool | None = None
+    rack: str | None = None
+    newest_level: int = Field(default=1, description="The highest cluster level that its version knows.")
+    address: str = Field(default="", description="Its listener for other nodes.")
+    admin: str = Field(default="", description="The URL of its Admin API.")
+    fingerprint: str = Field(default="", description="Identifies its public key.")
+    secrets: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
+    clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the leader.")
+
+
+class Affected(BaseModel):
+    """Partitions or topics in one condition."""
+
+    count: int = 0
+    names: list[str] = Field(default=[], description=f"At most {NAMES_MAX} that the caller may describe.")
+
+
+class ClusterInfo(BaseModel):
+    """The cluster and this node."""
+
+    cluster_id: str
+    node_id: int
+    version: str
+    started_at_ms: int
+    clustered: bool = Field(description="False on a single node.")
+    quorum: bool = Field(description="If false, nothing can be changed and this answer may be outdated.")
+    whole: bool = Field(default=False, description="All nodes and voters are up and all copies are synced.")
+    leader: int | None = Field(description="The node that leads the metadata.")
+    level: int
+    partitions: int
+    nodes: list[NodeInfo] = []
+    offline: Affected = Field(default_factory=Affected, description="Partitions without a leader.")
+    under_replicated: Affected = Field(default_factory=Affected, description="A copy is not in sync.")
+    moving: Affected = Field(default_factory=Affected, description="Partitions that are being reassigned.")
+    stranded: Affected = Field(default_factory=Affected, description="A copy cannot leave a drained node.")
+    few_copies: Affected = Field(default_factory=Affected, description="Topics with fewer than three copies.")
+
+
+def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[Route]:
+
+    async def status(call: AdminRequest) -> ClusterInfo:
+        quorum = None
+        if membership is not None:
+            with suppress(RivvenError):
+                quorum = await membership.quorum()
+        image = metadata.image
+        info = ClusterInfo(
+            cluster_id=broker.cluster_id,
+            node_id=broker.node_id,
+            version=broker.version,
+            started_at_ms=broker.started_at_ms,
+            clustered=membership is not None,
+            quorum=quorum is not None,
+            leader=quorum.leader if quorum else None,
+            level=image.nodes.level,
+            partitions=image.partition_count,
+        )
+        if membership is None:
+            count = info.partitions
+            info.nodes = [
+                NodeInfo(id=info.node_id, state="up", version=info.version, copies=count, leads=count)
+            ]
+            info.quorum, info.leader, info.whole = True, info.node_id, broker.healthy()
+        else:
+            current = quorum is not None and metadata.index >= quorum.committed
+            await _Survey(info, image, call.access).complete(quorum)
+            info.whole &= current
+        return info
+
+    summary = "This node, the others, and the partitions that need attention"
+    return [Route("GET", "/v1/cluster", Permission(Operation.DESCRIBE), status, summary, ClusterInfo)]
+
+
+class _Survey:
+    """Fills in the answer from the image as it was at the beginning."""
+
+    def __init__(self, info: ClusterInfo, image: MetadataImage, access: Access) -> None:
+        self._info = info
+        self._access = access
+        self._nodes, self._alive, self._draining = image.nodes.by_id, image.nodes.alive, image.nodes.draining
+        self._hosts = self._alive - self._draining
+        self._topics = list(image.topics.values())
+        self._copies = image.of(Topics).replica_counts.copy()
+        self._leads = Counter[int]()
+        self._stranded = Counter[int]()
+        self._visible: dict[str, bool] = {}
+
+    async def complete(self, quorum: Quorum | None) -> None:
+        info, turn, growing = self._info, this_turn(), False
+        for topic in self._topics:
+            few = False
+            for index, row in enumerate(topic.rows):
+                self._judge(topic, index, row)
+                few |= len(row.replicas) - len(row.removing) < DEFAULT_COPIES
+                if turn.over():
+                    await turn.next()
+            if few and topic.internal:  # The metadata leader adds those copies by itself.
+                growing = len(self._hosts) >= DEFAULT_COPIES
+            elif few:
+                self._note(info.few_copies, topic, topic.name)
+        members = {member.node_id: member for member in quorum.members} if quorum else {}
+        info.nodes = [self._described(node, members.get(key)) for key, node in self._nodes.items()]
+        # A stranger that asks for approval must not hold up a rolling restart.
+        expected = [node for node in info.nodes if node.version or node.state != "waiting"]
+        info.whole = (
+            all(node.state == "up" for node in expected)
+            and sum(bool(node.voter) for node in expected) >= (3 if len(expected) >= 3 else 1)
+            and not (growing or info.offline.count or info.under_replicated.count or info.moving.count)
+        )
+
+    def _judge(self, topic: Topic, index: int, row: Row) -> None:
+        info, name = self._info, f"{topic.name}-{index}"
+        self._leads[row.leader] += 1
+        if row.leader == NO_LEADER:
+            self._note(info.offline, topic, name)
+        elif without(row.replicas, row.in_sync(self._alive) + row.adding):
+            self._note(info.under_replicated, topic, name)
+        if row.moving:
+            self._note(info.moving, topic, name)
+        if self._draining and (leaving := self._draining.intersection(row.replicas)):
+            no_room = not row.moving and len(self._hosts.difference(row.replicas)) < len(leaving)
+            if no_room or row.leader == NO_LEADER:
+                self._stranded.update(leaving)
+                self._note(info.stranded, topic, name)
+
+    def _note(self, affected: Affected, topic: Topic, name: str) -> None:
+        affected.count += 1
+        if len(affected.names) < NAMES_MAX:
+            if topic.name not in self._visible:
+                allowed = self._access.filter(Operation.DESCRIBE, ResourceType.TOPIC, [topic.name])
+                self._visible[topic.name] = bool(allowed)
+            if self._visible[topic.name]:
+                affected.names.append(name)
+
+    def _described(self, node: Node, member: QuorumMember | None) -> NodeInfo:
+        heard = member if member and member.silent_ms >= 0 and node.alive else None
+        return NodeInfo(
+            id=node.node_id,
+            state=_state(node, member),
+            version=node.software,
+            copies=self._copies[node.node_id],
+            leads=self._leads[node.node_id],
+            stranded=self._stranded[node.node_id],
+            draining=node.draining,
+            voter=bool(member and member.voter) if self._info.quorum else None,
+            rack=node.rack,
+            newest_level=node.levels[1],
+            address=node.address,
+            admin=node.admin,
+            fingerprint=node.fingerprint,
+            secrets=list(heard.secret_ids) if heard else None,
+            clock_offset_ms=heard.clock_offset_ms if heard else None,
+        )
+
+
+def _state(node: Node, member: QuorumMember | None) -> State:
+    if node.alive:
+        return "up" if member is None or 0 <= member.silent_ms <= SILENT_MS else "silent"
+    if node.member:
+        return "down" if node.epoch else "joining"
+    return "waiting" if node.fingerprint else "replaced"

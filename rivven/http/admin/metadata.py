@@ -1,0 +1,132 @@
+"""Routes that give a snapshot of the metadata and its changes. Both are lists of the same kinds of item.
+
+Only the events and members that are named here are shown, so a new one cannot disclose a secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from pydantic import Field
+
+from rivven.api.rules import Filter
+from rivven.cluster.change_feed import ChangeFeed
+from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
+from rivven.cluster.metadata.image import FAMILIES
+from rivven.cluster.metadata.service import MetadataService
+from rivven.http.admin.large_answers import JSON, require_on_topics, with_items
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.types import Operation, ResourceType
+
+WAIT_SECONDS_MAX = 30
+
+_OPERATIONS = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
+_CODECS = {codec.event: codec for family in FAMILIES for codec in family.codecs}
+_MEMBERS: dict[type, tuple[str, ...]] = {
+    nodes.ClusterChanged: ("level",),
+    nodes.NodeRemoved: ("node_id",),
+    topics.TopicCreated: ("id", "name", "partitions", "configs", "internal"),
+    topics.TopicDeleted: ("id",),
+    topics.PartitionsAdded: ("id", "partitions"),
+    topics.TopicConfigsChanged: ("id", "configs"),
+    topics.BrokerConfigsChanged: ("scope", "configs"),
+    users.ScramUpserted: ("user", "mechanism"),
+    users.ScramDeleted: ("user", "mechanism"),
+    users.UserSettingsChanged: ("user", "enabled", "groups", "super"),
+    users.UserForgotten: ("user",),
+    roles.RolePut: ("name", "permissions", "description"),
+    roles.RoleDeleted: ("name",),
+    roles.RoleGranted: ("role", "members"),
+    roles.RoleRevoked: ("role", "members"),
+    quotas.QuotasChanged: ("entity", "values"),
+}
+_OF_NODE = ("node_id", "alive", "draining", "rack", "software", "address", "endpoints", "admin")
+_OF_ROW = ("leader", "leader_epoch", "replicas", "synced", "adding", "removing", "failed")
+_SHOWN_FAMILIES = [
+    family
+    for family in FAMILIES
+    if family is acls.Acls or any(codec.event in _MEMBERS for codec in family.codecs)
+]
+
+
+class ChangesQuery(Input):
+    """Where a watch goes on."""
+
+    since: int = Field(ge=0, description="metadata.index of the last answer, from any node.")
+    wait: int = Field(
+        default=WAIT_SECONDS_MAX, ge=0, le=WAIT_SECONDS_MAX, description="Seconds to wait for a change."
+    )
+
+
+def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[Route]:
+
+    async def answer(
+        call: AdminRequest, index: int, names: Iterable[str], events: Iterable[Iterable[Any]]
+    ) -> Raw:
+        await require_on_topics(call, names, *_OPERATIONS)
+        head = {"metadata": {"cluster_id": metadata.image.cluster_id, "index": index}}
+        return await with_items(head, (item for some in events for event in some for item in _items(event)))
+
+    async def snapshot(call: AdminRequest) -> Raw:
+        _require_on_cluster(call)
+        image = metadata.image
+        events = [image.of(family).events() for family in _SHOWN_FAMILIES]
+        return await answer(call, feed().index, list(image.topics), events)
+
+    async def changes(call: AdminRequest) -> Raw:
+        _require_on_cluster(call)
+        since = call.query.since
+        if feed().since(since) == []:
+            # Every commit ends the wait, even one that is not shown: it may revoke the caller's credential.
+            await feed().wait(call.query.wait)
+            _require_on_cluster(call)
+        if (found := feed().since(since)) is None:
+            raise Problem(410, "this node does not have the changes since that index; GET /v1/metadata again")
+        names = {name for change in found for name in change.topics.values()}
+        return await answer(call, max(since, feed().index), names, (change.events for change in found))
+
+    needs = Filter("describe and describe-configs on the cluster and on every topic in the answer")
+    return [
+        Route("GET", "/v1/metadata", needs, snapshot, "A snapshot of the metadata, with its index", JSON),
+        Route(
+            "GET",
+            "/v1/metadata/changes",
+            needs,
+            changes,
+            "Wait for the changes after an index",
+            JSON,
+            query=ChangesQuery,
+        ),
+    ]
+
+
+def _require_on_cluster(call: AdminRequest) -> None:
+    for operation in _OPERATIONS:
+        call.require(operation, ResourceType.CLUSTER)
+
+
+def _items(event: Any) -> Iterator[dict[str, Any]]:
+    if isinstance(event, nodes.NodeChanged):
+        yield {"kind": "node"} | {name: getattr(event.node, name) for name in _OF_NODE}
+    elif isinstance(event, topics.Placed):
+        for index, row in event.rows:
+            members = {name: getattr(row, name) for name in _OF_ROW}
+            yield {"kind": "partition", "id": event.topic_id.hex, "partition": index, **members}
+    elif isinstance(event, acls.AclsAdded | acls.AclsRemoved):
+        for rule in event.bindings:
+            yield {
+                "kind": "acl" if isinstance(event, acls.AclsAdded) else "acl-removed",
+                "resource_type": rule.resource_type.name,
+                "resource_name": rule.resource_name,
+                "pattern_type": rule.pattern_type.name,
+                "principal": rule.principal,
+                "host": rule.host,
+                "operation": rule.operation.name,
+                "permission": rule.permission.name,
+            }
+    elif shown := _MEMBERS.get(type(event)):
+        codec = _CODECS[type(event)]
+        members = codec.members(event)
+        yield {"kind": codec.kind} | {name: members[name] for name in shown if name in members}

@@ -1,0 +1,29 @@
+"""The metrics of a node's place in its cluster. A single node has no samples of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rivven.telemetry.registry import Registry
+
+_GAUGES = {
+    "has_leader": "1 while this node knows a metadata leader. Without one nothing can be changed.",
+    "is_leader": "1 on the node that leads the metadata.",
+    "leased": "1 while a majority of the voters answers this node's heartbeats.",
+    "nodes": "Nodes of the cluster that have served at some time.",
+    "nodes_alive": "Nodes that serve now.",
+    "applied_index": "The newest entry of the metadata log that this node has applied.",
+    "partitions_without_leader": "Partitions of the whole cluster that cannot be read or written.",
+}
+
+
+class MembershipMetrics(Registry):
+    """A part of `Metrics`."""
+
+    def watch_membership(self, **sources: Callable[[], float]) -> None:
+        """Set the source of every gauge, by its name without the prefix."""
+        for name, family in self._membership.items():
+            family.labelled().source = sources[name]
+
+    def _define_membership(self) -> None:
+        self._membership = {name: self._gauge(f"rivven_cluster_{name}", doc) for name, doc in _GAUGES.items()}
