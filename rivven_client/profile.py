@@ -58,7 +58,7 @@ class Profile:
     name: str
     settings: Mapping[str, str] = field(repr=False)
     admin_url: str = ""
-    """https://HOST:PORT of the Admin API, or those of several nodes with commas; empty where none is named."""
+    """https://HOST:PORT of the Admin API, or several with commas; empty where none is named."""
     admin_token: str = field(default="", repr=False)
     """A bearer token for the Admin API, instead of user and password."""
     jwt_source: Callable[[], tuple[str, float]] | None = field(default=None, repr=False)

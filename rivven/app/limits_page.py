@@ -52,6 +52,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`POLICY_VIOLATION` (44)",
         ),
         L("nodes of a cluster", "cluster.metadata.nodes:NODES_MAX", "a further node does not start"),
+        L("items of metadata kept for watches", "cluster.change_feed:KEPT_ITEMS_MAX", "410"),
         L(
             "one change of a cluster's metadata",
             "machine.replicated:ENTRY_BYTES_MAX",

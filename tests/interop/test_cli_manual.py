@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from tests.dev.test_manual import documented_commands
+from tests.dev.test_manual import DOCS, documented_commands
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import execute
@@ -165,6 +165,8 @@ def command_of(line: str) -> str:
 
 def test_every_documented_command_is_run_here() -> None:
     run = {command_of(line) for line, _ in LINES + STOPPED} | STARTING | set(IN_OTHER_STATES)
+    runbooks = "".join(re.findall(r"```sh\n(.*?)```", (DOCS / "cluster.md").read_text(), re.DOTALL))
+    run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
     assert run == {name for name, _ in documented_commands()}
     for command, module in IN_OTHER_STATES.items():
         assert command.split()[-1] in (CONFORMANCE / module).read_text()

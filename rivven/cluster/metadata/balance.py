@@ -58,7 +58,7 @@ class _Load:
         """Exchange one replica if that is an improvement."""
         hosts = self._hosts
         self._lightest = self._lightest or sorted(hosts, key=self._of)
-        for source in sorted(reversed(replicas), key=self._of, reverse=True):
+        for source in sorted(replicas, key=self._of)[::-1]:
             others = without(replicas, (source,))
             present = (_in_rack(hosts, source, others), self._of(source, 1))
             for target in self._lightest:

@@ -1,0 +1,156 @@
+"""The machines of docs/cluster.md as directories, on which a test types the page's lines.
+
+Hosts, ports and paths are replaced, and `systemctl` becomes signals. Machines share only their secrets.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import yaml
+
+from tests.conformance.web import Web
+from tests.dev.runbook import Operator, blocks
+from tests.shipped.broker import FAST_SETTINGS
+from tests.shipped.command import RIVVEN, execute, spawn
+from tests.shipped.connection import Account, Connection
+from tests.shipped.pki import make_pki
+from tests.shipped.ports import free_port
+
+PAGE = Path(__file__).parents[2] / "docs/cluster.md"
+CONFIG = "/etc/rivven/rivven.yaml"
+SERVE = f"rivven server --config {CONFIG}"
+JOIN = f"rivven cluster join broker-1.example.com:9393 --config {CONFIG}"
+
+
+def section(heading):
+    return [text for _, text in blocks(PAGE, heading)]
+
+
+def until(condition):
+    deadline = time.monotonic() + 90
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "waited in vain"
+        time.sleep(0.1)
+    return result
+
+
+class Site:
+    """Four configured machines. The first has the secret and the first user, and none runs."""
+
+    def __init__(self, directory):
+        directory.chmod(0o700)
+        self.directory, self.pki = directory, make_pki(directory / "pki")
+        self.machines = {node: Operator(directory / str(node)) for node in range(1, 5)}
+        self.ports = {node: {port: free_port() for port in ("9093", "9094", "9393")} for node in self.machines}
+        self.processes, self.records = {}, []
+        self.profile = directory / "client.properties"
+        file, preparation, _ = section("Found a cluster")
+        for node, machine in self.machines.items():
+            shutil.copy(self.pki.certificate, machine.etc / "tls/server.crt")
+            shutil.copy(self.pki.key, machine.etc / "tls/server.key")
+            own = file.replace("id: 1", f"id: {node}").replace("broker-1", f"broker-{node}")
+            extra = {"broker": FAST_SETTINGS, "logging": {"format": "human"}}
+            machine.saves(CONFIG, self.adapted(own, node) + yaml.safe_dump(extra))
+        self.admin = Account("admin", re.search(r"password: +(\S+)", self.types(preparation))[1])
+        servers = ",".join(f"127.0.0.1:{ports['9093']}" for ports in self.ports.values())
+        Connection(servers, self.pki.ca, self.admin).librdkafka_file(self.profile)
+        with self.profile.open("a") as more:
+            more.write(f"admin.url={','.join(self.web(node).url for node in self.machines)}\n")
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill(*self.processes)
+        for node, machine in self.machines.items():
+            print(f"--- node {node}\n{machine.tail(2500)}")
+        assert not any("Traceback" in machine.tail(0) for machine in self.machines.values())
+
+    def adapted(self, text, node):
+        text = text.replace("0.0.0.0", f"broker-{node}.example.com")
+        text = re.sub(r"broker-(\d)\.example\.com:(\d+)", lambda at: f"127.0.0.1:{self.ports[int(at[1])][at[2]]}", text)
+        return self.machines[node].adapted(text.replace("/etc/rivven/secret", f"{self.directory}/secret"))
+
+    def configure(self, keys):
+        """Put these lines of YAML into the section `cluster` on all machines."""
+        for node, machine in self.machines.items():
+            content = yaml.safe_load((machine.etc / "rivven.yaml").read_text())
+            content["cluster"] |= yaml.safe_load(self.adapted(keys, node))
+            machine.saves("new.yaml", yaml.safe_dump(content)).replace(machine.etc / "rivven.yaml")
+
+    def types(self, script, code=0):
+        """Returns what the lines print. A node that they start is ready, or waits for approval."""
+        return "".join(self._type(line, code) for line in script.splitlines())
+
+    def _type(self, line, code):
+        line, _, place = map(str.strip, line.partition("# on "))
+        node = int(place or 1)
+        machine = self.machines[node]
+        if line in ("systemctl stop rivven", "systemctl restart rivven"):
+            self.processes[node].send_signal(signal.SIGTERM)
+            assert self.processes[node].wait(60) == 0
+        if line.startswith("systemctl"):
+            return "" if "stop" in line else self._start(SERVE, node, code)
+        if line in (SERVE, JOIN):
+            return self._start(line, node, code)
+        if not line.startswith("rivven"):
+            return machine.types(self.adapted(line, node), code=code)
+        command = [RIVVEN, "--command-config", self.profile, *shlex.split(self.adapted(line, node))[1:]]
+        done = execute(command, env=machine.environment, timeout=90)
+        assert done.returncode == code, f"{line}\n{done.stdout}{done.stderr}"
+        return done.stdout + (done.stderr if code else "")
+
+    def _start(self, line, node, code):
+        machine = self.machines[node]
+        ready, before = machine.directory / "ready.json", len(machine.tail(0))
+        ready.unlink(missing_ok=True)
+        command = [RIVVEN, *shlex.split(self.adapted(line, node))[1:], "--ready-file", ready]
+        with machine.log.open("ab") as log:
+            process = self.processes[node] = spawn(command, log, env=machine.environment)
+        until(lambda: ready.exists() or process.poll() is not None or "cluster admit" in machine.tail(0)[before:])
+        assert process.poll() == (code or None), machine.tail()
+        return machine.tail(0)[before:]
+
+    def json(self, line):
+        return json.loads(self.types(f"{line} -o json"))
+
+    def kill(self, *nodes):
+        for node in nodes:
+            self.processes[node].kill()
+        for node in nodes:
+            self.processes[node].wait()
+
+    def lose(self, *nodes):
+        self.kill(*nodes)
+        for node in nodes:
+            shutil.rmtree(self.machines[node].data)
+
+    def web(self, node=1):
+        return Web(f"https://127.0.0.1:{self.ports[node]['9094']}", self.pki.ca).as_user(self.admin)
+
+    def nodes(self, key):
+        return {node["id"]: node[key] for node in self.web().get("/v1/cluster").json["nodes"]}
+
+    def found(self):
+        """Three nodes, with records in the topic `orders`."""
+        self.types(section("Found a cluster")[-1])
+        self.types("rivven cluster status --wait\nrivven topic create orders --partitions 4")
+        self.write()
+
+    def write(self):
+        new = [f"r{len(self.records) + number}" for number in range(20)]
+        self.types(f"rivven produce orders --key-separator : {' '.join(f'{key}:{key}' for key in new)}")
+        self.records += new
+
+    def check_records(self):
+        """It can be written to, and nothing is lost or doubled."""
+        self.write()
+        assert sorted(self.types("rivven consume orders --from-beginning --exit-at-end").split()) == sorted(self.records)

@@ -1,0 +1,159 @@
+"""The runbooks of docs/cluster.md, typed as the page has them."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.cluster.machines import CONFIG, JOIN, PAGE, SERVE, Site, section, until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+def site(tmp_path):
+    with Site(tmp_path) as site:
+        yield site
+
+
+def test_every_section_with_commands_is_typed():
+    tests = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
+    for heading in set(re.findall("^## (.+)", PAGE.read_text(), re.MULTILINE)) - {"Watch it"}:
+        assert f'section("{heading}")' in tests or not section(heading)
+
+
+@pytest.mark.slow
+def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
+    site.configure("enrolment: approve")
+    site.types(section("Found a cluster")[-1])
+    site.types("rivven cluster admit 2 --yes\nrivven cluster admit 3 --yes\nrivven cluster status --wait")
+    site.types("rivven topic create orders --partitions 4")
+    site.write()
+    assert "no node can take" in site.types("rivven cluster drain 3", code=16)
+    assert site.nodes("leads")[3] == 0
+    site.types("rivven cluster drain 3 --undo")
+
+    join, approval = section("Join with approval")[0].split("\n", 1)
+    key = re.search("[0-9a-f]{64}", site.types(join))[0]
+    assert key in site.types("rivven cluster admit 4", code=2)
+    site.types(f"rivven cluster admit 4 --fingerprint {'0' * 64}", code=16)
+    site.types("rivven cluster admit 4 --dry-run")
+    assert "next: rivven cluster admit 4" in site.types("rivven cluster status")
+    site.types(approval.replace("KEY", key))
+
+    site.types(*section("Rebalance"))
+    assert (set(site.nodes("copies").values()), set(site.nodes("leads").values())) == ({6}, {2})
+    assert "drain it first" in site.types("rivven cluster remove 3 --yes", code=16)
+    site.types(*section("Drain and remove a node"))
+    assert site.processes[3].wait(60) == 17
+    until(lambda: site.nodes("voter") == {1: True, 2: True, 4: True})
+    site.check_records()
+
+
+@pytest.mark.slow
+def test_a_lost_disk(site):
+    site.found()
+    assert "stop it first" in site.types("rivven cluster replace 2 --yes", code=16)
+    site.lose(2)
+    until(lambda: site.nodes("state")[2] == "down")
+    site.write()
+    assert "node 2 is down" in site.types("rivven cluster status --wait --within 0", code=15)
+    site.types("rivven cluster replace 2 --dry-run")
+    assert "rivven cluster replace 2" in site.types(f"{JOIN} # on 2", code=17)
+    site.types(*section("A lost disk"))
+    site.types("rivven cluster elect\nsystemctl stop rivven # on 1")
+    site.check_records()
+
+
+@pytest.mark.slow
+def test_a_lost_majority(site):
+    site.found()
+    site.types(f"{JOIN} # on 4\nrivven cluster status --wait\nrivven cluster rebalance --yes")
+    index = site.web().get("/v1/metadata").json["metadata"]["index"]
+    site.lose(2, 3)
+    until(lambda: not site.web().get("/v1/cluster").json["quorum"])
+    assert "has no quorum" in site.types("rivven cluster status")
+    assert site.web().get("/v1/cluster/rebalance").status == 503
+    site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
+    recovery, replacement = section("A lost majority")
+    assert "DELETED" in site.types(recovery)
+    site.types(replacement)
+    site.check_records()
+    assert site.web().get(f"/v1/metadata/changes?since={index + 30}").status == 410
+
+
+@pytest.mark.nightly
+def test_a_single_node_grows(site):
+    file = site.machines[1].etc / "rivven.yaml"
+    clustered = file.read_text()
+    file.write_text(yaml.safe_dump(yaml.safe_load(clustered) | {"cluster": None}))
+    site.types(f"{SERVE}\nrivven topic create orders --partitions 3")
+    site.write()
+    file.write_text(clustered)
+    assert "fewer than three copies: 1 (orders)" in site.types(*section("Grow from one node"))
+    assert {row["leader"] for row in site.json("rivven topic describe orders")["partitions"]} == {1, 2, 3}
+    site.lose(1)
+    site.check_records()
+
+
+@pytest.mark.nightly
+def test_the_secret_is_rotated_and_all_nodes_restart(site):
+    site.found()
+    making, *steps = section("Rotate the secret")
+    site.types(making)
+    seen = [site.nodes("secrets")[1]]
+    for step in steps:
+        site.configure(step)
+        until(lambda: all(ids and ids != seen[-1] for ids in site.nodes("secrets").values()))
+        seen.append(site.nodes("secrets")[1])
+        site.write()
+    old, new = seen[1]
+    assert seen == [[old], [old, new], [new, old], [new]]
+    (site.directory / "secret-a").unlink()
+    site.types(*section("Restart all nodes"))
+    assert "at level 1" in site.types(*section("Upgrade"))
+    site.check_records()
+
+
+@pytest.mark.nightly
+def test_a_restored_backup(site):
+    site.found()
+    data, backup = site.machines[2].data, site.directory / "backup"
+    site.types("systemctl stop rivven # on 2")
+    shutil.copytree(data, backup)
+    site.types("systemctl start rivven # on 2\nrivven cluster status --wait")
+    site.write()
+    states = set()
+    until(lambda: states.add((data / "member").read_bytes()) or len(states) > 2)  # Its counter has gone on.
+    site.lose(2)
+    backup.rename(data)
+    assert "outdated" in site.types("systemctl start rivven # on 2", code=17)
+    until(lambda: site.nodes("state")[2] == "down")
+    site.types(*section("A restored backup"))
+    site.types("rivven cluster elect")
+    site.check_records()
+
+
+@pytest.mark.nightly
+def test_a_partition_without_a_leader(site):
+    site.found()
+    site.types("rivven consume orders --group readers --from-beginning --exit-at-end")
+    site.types("rivven topic alter orders --replicas 1\nrivven cluster status --wait")
+    site.lose(2)
+    until(lambda: site.nodes("state")[2] == "down")
+    rows = site.json("rivven topic describe orders")["partitions"]
+    assert {(row["leader"], row["latest"]) for row in rows if row["replicas"] == [2]} == {(-1, -1)}
+    assert "orders" in site.types("rivven group describe readers")
+    assert site.json("rivven top --count 1 --interval 0.2")["brokers"] == 2
+    doctor = f"rivven --bootstrap-server broker-1.example.com:9093 doctor"
+    assert "without a leader" in site.types(doctor)
+    assert "only synced copy" in site.types("rivven cluster replace 2 --yes", code=16)
+    site.types(f"rivven cluster replace 2 --force --yes\n{JOIN} # on 2")
+    assert "partitions without a leader" in site.types(*section("A partition without a leader"))
+    site.types("rivven cluster status --wait")
+    site.write()
