@@ -21,7 +21,7 @@ CLOCKS_APART_MS = 2_000
 """The measured offset includes the travel time of a heartbeat."""
 NAMES_SHOWN = 5
 
-_COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "copies", "secrets")
+_COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "copies", "secret_ids")
 _OF_NODES = {
     "silent": ("node {id} sends no heartbeats", "see its log; it will soon count as down"),
     "down": ("node {id} is down", "start it; if its disk is lost: rivven cluster replace {id}"),
@@ -155,7 +155,7 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
         yield "the nodes run different versions", "restart the older ones with the new version, one by one"
     if min((node["newest_level"] for node in members), default=level) > level:
         yield "all nodes know a newer level", "rivven cluster upgrade"
-    secrets = {tuple(node["secrets"]) for node in members if node["secrets"]}
+    secrets = {tuple(node["secret_ids"]) for node in members if node["secret_ids"]}
     if len(secrets) > 1:
         yield "the nodes have different secrets", "finish this step of the rotation on all before the next"
     elif any(len(ids) > 1 for ids in secrets):

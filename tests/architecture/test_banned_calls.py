@@ -154,7 +154,11 @@ RULES = (
         r"subprocess\..*|multiprocessing\..*|os\.(fork|system|popen|exec\w*|spawn\w*|posix_spawn\w*)|"
         r"asyncio\.create_subprocess_\w+",
         "work on records runs in worker processes; nothing else starts programs",
-        {"rivven.log.workers": "is the place", "rivven.testing.processes": "starts the brokers of tests"},
+        {
+            "rivven.log.workers": "is the place",
+            "rivven.testing.processes": "starts the brokers of tests",
+            "rivven_cli.cluster_processes": "starts the nodes of a development cluster",
+        },
     ),
     Rule(
         "code from text",

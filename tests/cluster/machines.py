@@ -11,7 +11,6 @@ import shlex
 import shutil
 import signal
 import time
-from contextlib import suppress
 from pathlib import Path
 
 import yaml
@@ -49,7 +48,9 @@ class Site:
         directory.chmod(0o700)
         self.directory, self.pki = directory, make_pki(directory / "pki")
         self.machines = {node: Operator(directory / str(node)) for node in range(1, 5)}
-        self.ports = {node: {port: free_port() for port in ("9093", "9094", "9393")} for node in self.machines}
+        self.ports = {
+            node: {port: free_port() for port in ("9093", "9094", "9393")} for node in self.machines
+        }
         self.processes, self.records = {}, []
         self.profile = directory / "client.properties"
         file, preparation, _ = section("Found a cluster")
@@ -76,7 +77,9 @@ class Site:
 
     def adapted(self, text, node):
         text = text.replace("0.0.0.0", f"broker-{node}.example.com")
-        text = re.sub(r"broker-(\d)\.example\.com:(\d+)", lambda at: f"127.0.0.1:{self.ports[int(at[1])][at[2]]}", text)
+        text = re.sub(
+            r"broker-(\d)\.example\.com:(\d+)", lambda at: f"127.0.0.1:{self.ports[int(at[1])][at[2]]}", text
+        )
         return self.machines[node].adapted(text.replace("/etc/rivven/secret", f"{self.directory}/secret"))
 
     def configure(self, keys):
@@ -115,7 +118,11 @@ class Site:
         command = [RIVVEN, *shlex.split(self.adapted(line, node))[1:], "--ready-file", ready]
         with machine.log.open("ab") as log:
             process = self.processes[node] = spawn(command, log, env=machine.environment)
-        until(lambda: ready.exists() or process.poll() is not None or "cluster admit" in machine.tail(0)[before:])
+        until(
+            lambda: (
+                ready.exists() or process.poll() is not None or "cluster admit" in machine.tail(0)[before:]
+            )
+        )
         assert process.poll() == (code or None), machine.tail()
         return machine.tail(0)[before:]
 
@@ -153,4 +160,6 @@ class Site:
     def check_records(self):
         """It can be written to, and nothing is lost or doubled."""
         self.write()
-        assert sorted(self.types("rivven consume orders --from-beginning --exit-at-end").split()) == sorted(self.records)
+        assert sorted(self.types("rivven consume orders --from-beginning --exit-at-end").split()) == sorted(
+            self.records
+        )

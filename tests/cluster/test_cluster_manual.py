@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 from pathlib import Path
@@ -106,11 +105,11 @@ def test_the_secret_is_rotated_and_all_nodes_restart(site):
     site.found()
     making, *steps = section("Rotate the secret")
     site.types(making)
-    seen = [site.nodes("secrets")[1]]
+    seen = [site.nodes("secret_ids")[1]]
     for step in steps:
         site.configure(step)
-        until(lambda: all(ids and ids != seen[-1] for ids in site.nodes("secrets").values()))
-        seen.append(site.nodes("secrets")[1])
+        until(lambda: all(ids and ids != seen[-1] for ids in site.nodes("secret_ids").values()))
+        seen.append(site.nodes("secret_ids")[1])
         site.write()
     old, new = seen[1]
     assert seen == [[old], [old, new], [new, old], [new]]
@@ -150,7 +149,7 @@ def test_a_partition_without_a_leader(site):
     assert {(row["leader"], row["latest"]) for row in rows if row["replicas"] == [2]} == {(-1, -1)}
     assert "orders" in site.types("rivven group describe readers")
     assert site.json("rivven top --count 1 --interval 0.2")["brokers"] == 2
-    doctor = f"rivven --bootstrap-server broker-1.example.com:9093 doctor"
+    doctor = "rivven --bootstrap-server broker-1.example.com:9093 doctor"
     assert "without a leader" in site.types(doctor)
     assert "only synced copy" in site.types("rivven cluster replace 2 --yes", code=16)
     site.types(f"rivven cluster replace 2 --force --yes\n{JOIN} # on 2")

@@ -20,7 +20,9 @@ START, TRY = section("Try it")
 
 
 def types(directory, line, code=0):
-    done = execute([RIVVEN, *shlex.split(line)[1:]], cwd=directory, env=os.environ | {"XDG_CONFIG_HOME": str(directory)})
+    done = execute(
+        [RIVVEN, *shlex.split(line)[1:]], cwd=directory, env=os.environ | {"XDG_CONFIG_HOME": str(directory)}
+    )
     assert done.returncode == code, done
     return done.stdout + done.stderr
 

@@ -48,7 +48,7 @@ class NodeInfo(BaseModel):
     address: str = Field(default="", description="Its listener for other nodes.")
     admin: str = Field(default="", description="The URL of its Admin API.")
     fingerprint: str = Field(default="", description="Identifies its public key.")
-    secrets: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
+    secret_ids: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
     clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the leader.")
 
 
@@ -192,7 +192,7 @@ class _Survey:
             address=node.address,
             admin=node.admin,
             fingerprint=node.fingerprint,
-            secrets=list(heard.secret_ids) if heard else None,
+            secret_ids=list(heard.secret_ids) if heard else None,
             clock_offset_ms=heard.clock_offset_ms if heard else None,
         )
 

@@ -62,8 +62,13 @@ def test_the_list_of_commands_says_what_each_command_says_itself() -> None:
 def test_every_command_that_shows_something_takes_an_output_format(path: list[str]) -> None:
     command = {tuple(p): c for p, c in every_command()}[tuple(path)]
     names = {option for parameter in command.params for option in parameter.opts}
-    # A script for a shell, and files in the format that --format names.
-    assert "-o" in names or path in (["completion"], ["audit", "export"])
+    # A script for a shell, files in the format that --format names, and servers, which log.
+    assert "-o" in names or path in (
+        ["completion"],
+        ["audit", "export"],
+        ["cluster", "dev"],
+        ["cluster", "join"],
+    )
 
 
 def test_help_imports_neither_librdkafka_nor_the_broker_nor_rich() -> None:
@@ -99,6 +104,10 @@ def failure(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> tuple[i
         (["topic", "create", "t", "--config", "x"], "wants NAME=VALUE", ""),
         (["topic", "create", "t", "--config", "x=1", "--config", "x=2"], "given twice", ""),
         (["topic", "alter", "t"], "Nothing to change", ""),
+        (["topic", "alter", "t", "--replicas", "3", "--unset", "x"], "does not go with", ""),
+        (["cluster", "status", "--within", "1"], "goes with --wait", ""),
+        (["cluster", "elect", "--unclean"], "needs --topic", ""),
+        (["cluster", "join", "no-port", "--config", "f"], "HOST:PORT", ""),
         (["topic", "delete", "t"], "Add --yes", ""),
         (["topic", "list", "-o", "xml"], "'xml' is not one of", ""),
         (["produce", "t", "v", "--key", "k", "--key-separator", ":"], "exclude each other", ""),

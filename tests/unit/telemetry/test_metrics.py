@@ -179,6 +179,17 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_unreadable_batches": {(): 17},
         "rivven_disk_free_bytes": {(): 6},
     }
+    names = [
+        "has_leader",
+        "is_leader",
+        "leased",
+        "nodes",
+        "nodes_alive",
+        "applied_index",
+        "partitions_without_leader",
+    ]
+    metrics.watch_membership(**{name: name.__len__ for name in names})
+    expected |= {f"rivven_cluster_{name}": {(): len(name)} for name in names}
     assert {name: values(metrics, name) for name in expected} == expected
     loop = {
         "rivven_loop_stall_seconds",

@@ -1,0 +1,106 @@
+"""The cluster's status and the feed of changes, in states that real nodes reach only slowly."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+from rivven.cluster import change_feed
+from rivven.cluster.change_feed import ChangeFeed
+from rivven.cluster.links import Quorum, QuorumMember
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.nodes import ClusterChanged
+from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.http.admin import cluster, cluster_status, metadata
+from rivven_cli.cluster_status import advice
+from tests.unit.cluster.metadata.controller import Controller
+
+CALL = SimpleNamespace(
+    access=SimpleNamespace(filter=lambda _operation, _type, names: set(names)),
+    require=lambda *_: None,
+    now_ms=0,
+)
+
+
+class World(Controller):
+    """Stands for the metadata service and for the membership."""
+
+    def __init__(self):
+        super().__init__()
+        self.index = 10
+        self.members = [QuorumMember(node, True, 10, 0, ("a",), 0) for node in (1, 2, 3)]
+
+    def on_commit(self, listener):
+        self.listener = listener
+
+    def commit(self, *events):
+        self.index += 1
+        self.listener(events)
+
+    async def submit(self, command):
+        return self.do(command)
+
+    async def quorum(self):
+        return Quorum(1, 1, 10, tuple(self.members))
+
+    async def status(self):
+        broker = SimpleNamespace(cluster_id="c", node_id=1, version="1", started_at_ms=0)
+        return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
+
+
+async def test_a_cluster_is_not_whole_while_it_only_looks_so():
+    world = World()
+    partition = world.partition(1, 2, 3)
+    assert (await world.status())["whole"]
+    assert not list(advice(await world.status()))
+    world.index = 9
+    assert not (await world.status())["whole"], "this node has not heard the news"
+    world.index = 10
+    for voter, silent_ms, whole in ((False, 0, False), (True, 2000, False), (True, 0, True)):
+        world.members[2] = QuorumMember(3, voter, 10, silent_ms, ("a",), 0)
+        assert (await world.status())["whole"] is whole
+    world.alter(partition, leaving=(3,))
+    found = await world.status()
+    assert (found["whole"], found["under_replicated"]["count"]) == (False, 1)
+
+
+async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raised():
+    world = World()
+    for node in (1, 2, 3):
+        world.register(node, levels=(1, 2))
+    world.topic()
+    world.members[2] = QuorumMember(3, True, 10, 0, ("a", "b"), -90_000)
+    assert [problem for problem, _ in advice(await world.status())] == [
+        "the clock of node 3 is -90 s from the leader's",
+        "all nodes know a newer level",
+        "the nodes have different secrets",
+    ]
+    [upgrade] = [row.handler for row in cluster.routes(world, world) if row.path.endswith("upgrade")]
+    for dry_run, level in ((True, 1), (False, 2)):
+        answer = await upgrade(SimpleNamespace(body=cluster.Trial(dry_run=dry_run), now_ms=0))
+        assert (answer.before, answer.after, world.image.nodes.level) == (1, 2, level)
+
+
+def test_the_feed_never_answers_across_a_gap(monkeypatch):
+    monkeypatch.setattr(change_feed, "KEPT_ITEMS_MAX", 2)
+    world = World()
+    feed = ChangeFeed(world, 0)
+    for _ in range(3):
+        world.commit(ClusterChanged(1, 1))
+    assert feed.since(10) is None
+    assert [change.at for change in feed.since(11)] == [12, 13]
+    assert feed.since(20) == [], "another node may be ahead"
+    world.commit(ImageReplaced())
+    assert (feed.since(13), feed.since(14)) == (None, [])
+    world.do(RecoverCluster(1))
+    assert ChangeFeed(world, 0).since(20) is None
+
+
+async def test_a_large_snapshot_yields_the_loop_and_shows_one_moment():
+    world = World()
+    world.topic(10_000)
+    answering = asyncio.create_task(metadata.routes(world, lambda: ChangeFeed(world, 0))[0].handler(CALL))
+    await asyncio.sleep(0)
+    assert not answering.done()
+    world.fence(1)
+    items = json.loads((await answering).body)["items"]
+    assert [len(item["synced"]) for item in items if item["kind"] == "partition"] == [3] * 10_000
