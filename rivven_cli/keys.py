@@ -24,6 +24,7 @@ LONG_SECONDS = 130.0
 SIGNERS = ("audit", "erasure")
 SECRETS = ("token-hash", "scram-decoy")
 
+_OF_NODES = ("waiting_for", "not_covered")
 _KEK_COLUMNS = (
     "name",
     "key_id",
@@ -177,7 +178,9 @@ def rewrap(session: Session, output: str) -> None:
     made = session.patient_admin(LONG_SECONDS).post(path("keys", "rewrap"))
     message = f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"
     if made["retirable"]:
-        message += f"\nnot needed here any more: {', '.join(made['retirable'])}\n{made['warning']}"
+        message += f"\nnot needed here any more: {', '.join(made['retirable'])}"
+    if made["warning"]:
+        message += f"\n{made['warning']}"
     done(output, message, made)
 
 
@@ -261,7 +264,13 @@ def shred(session: Session, topic: str, accept: bool, file: Path | None, yes: bo
     until = f" until {certificate['pending_until']}" if certificate["pending_until"] else ""
     facts = {"topic": topic, "state": state, "pending_until": certificate["pending_until"]}
     facts |= {"certificate_id": certificate["certificate_id"], "certificate": str(target)}
-    done(output, f"{topic} is shredded: {state}{until}; the certificate is {target}", facts)
+    facts |= {name: certificate[name] for name in _OF_NODES if name in certificate}
+    lines = [f"{topic} is shredded: {state}{until}; the certificate is {target}"]
+    lines += [
+        f"it waits for node {node}: see `rivven keys certificates`" for node in facts.get("waiting_for", ())
+    ]
+    lines += [f"it does not cover the former copy of node {node}" for node in facts.get("not_covered", ())]
+    done(output, "\n".join(lines), facts)
 
 
 @keys.command("certificates")
@@ -305,12 +314,12 @@ def certificate(session: Session, id_: str, file: Path, output: str) -> None:
 @output_option
 def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     """Check an erasure certificate, without a broker. Ends with code 16 when it proves nothing."""
-    from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify
+    from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_whole
 
     try:
         with file.open("rb") as opened:
             content = opened.read(CERTIFICATE_BYTES_MAX + 1)
-        verified = verify(content, public_key.read_bytes())
+        verified = verify_whole(content, public_key.read_bytes())
     except CertificateRefused as error:
         raise CommandFailed(f"{file}: {error}", "do not rely on it", Exit.REFUSED) from None
     except OSError as error:
@@ -325,11 +334,15 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     if "completes" in fields:
         facts |= {"completes": fields["completes"], "completed at": fields["completed_at"]}
     facts |= {name.replace("_", " "): fields[name] for name in chosen}
-    facts["segments"] = sum(partition["segment_count"] for partition in fields["partitions"])
-    facts["bytes"] = sum(partition["stored_bytes"] for partition in fields["partitions"])
+    parts = fields.get("parts", [fields])
+    if "parts" in fields:
+        facts["signed by nodes"] = [str(part["part_of"]["node"]) for part in parts]
+    facts["segments"] = sum(partition["segment_count"] for part in parts for partition in part["partitions"])
+    facts["bytes"] = sum(partition["stored_bytes"] for part in parts for partition in part["partitions"])
     facts["keys destroyed"] = [
         key["key_id"] if key["destroyed"] else f"{key['key_id']} (from {key['destroyed_from']})"
-        for key in fields["key_encryption_keys"]
+        for part in parts
+        for key in part["key_encryption_keys"]
     ]
     show_one(output, facts)
     for number, limit in enumerate(fields["does_not_cover"]):
@@ -350,10 +363,13 @@ def export_public_key(session: Session, signing: str, key_id: str | None, output
     if not chosen:
         known = ", ".join(item["key_id"] for item in found)
         raise CommandFailed(f"no such key; there are: {known}", "", Exit.NOT_FOUND)
+    pem = "".join(
+        item["pem"] for item in chosen
+    )  # Each node of a cluster signs certificates with its own key.
     if output == "table":
-        click.echo(chosen[0]["pem"], nl=False)
+        click.echo(pem, nl=False)
     else:
-        show_one(output, chosen[0])
+        show_one(output, {**chosen[0], "pem": pem})
 
 
 def _write(file: Path, content: dict[str, Any]) -> None:

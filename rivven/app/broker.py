@@ -67,6 +67,7 @@ from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
+    from rivven.app.cluster_keys import NodeKeys
     from rivven.keys.operations import KeyService
 
 
@@ -157,17 +158,39 @@ class Broker:
             config, self._config_path, metadata, authentication.users, self._network.bound_port
         )
         await self._auditing.serve_topics(metadata, self._storage)
+        node_keys = await cluster.claim_keys(metadata, replicas) if cluster else None
         await replicas.sync_with(metadata.image)
+        if node_keys is not None:
+            await node_keys.plans.before_deletion()
         await self._storage.forget_unknown(metadata.image.topics_by_id)
         follow_metadata(metadata, replicas, self._tasks)
         settling = settle_after_growth(lambda: directory.lasting_objects + metadata.image.lasting_objects)
         self._tasks.spawn(settling, "settle after growth")
         audit_signing = AuditSigning(self._auditing, self._storage.secrets)
+        await self._start_key_operations(metadata, replicas, audit_signing, node_keys)
+        if cluster is not None:
+            await cluster.replicate(metadata, replicas, self._metrics)
+            await cluster.register(self._network.endpoints(), self._administration.address, self._sessions)
+        self._groups = await open_groups(metadata, replicas, self._clock, self._tasks)
+        await self._auditing.connect_topics(metadata, replicas, cluster.audit_relay if cluster else None)
+        authentication.start(self._sessions, self._tasks)
+        self._accept_connections(metadata, replicas, self._groups, authentication, audit_signing)
+        self._start_background(metadata, replicas)
+        self._ready = True
+        self._auditing.ready(self._network.addresses())
+
+    async def _start_key_operations(
+        self,
+        metadata: MetadataService,
+        replicas: Replicas,
+        audit_signing: AuditSigning,
+        node_keys: NodeKeys | None,
+    ) -> None:
         if self._storage.encryption is not None:
             from rivven.app.key_service import start_key_operations  # Only encryption needs these.
 
-            self._key_operations = await start_key_operations(
-                config,
+            local = self._key_operations = await start_key_operations(
+                self._config,
                 self._storage.encryption,
                 metadata,
                 replicas,
@@ -179,16 +202,8 @@ class Broker:
                 tasks=self._tasks,
                 metrics=self._metrics,
             )
-        if cluster is not None:
-            await cluster.replicate(metadata, replicas, self._metrics)
-            await cluster.register(self._network.endpoints(), self._administration.address, self._sessions)
-        self._groups = await open_groups(metadata, replicas, self._clock, self._tasks)
-        await self._auditing.connect_topics(metadata, replicas, cluster.audit_relay if cluster else None)
-        authentication.start(self._sessions, self._tasks)
-        self._accept_connections(metadata, replicas, self._groups, authentication, audit_signing)
-        self._start_background(metadata, replicas)
-        self._ready = True
-        self._auditing.ready(self._network.addresses())
+            if node_keys is not None:
+                self._key_operations = await node_keys.serve(local, self._auditing.trail, self._tasks)
 
     def _authorization(self, metadata: MetadataService, roles: RoleDirectory) -> AuthorizerChain:
         return build_chain(

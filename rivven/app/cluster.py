@@ -11,7 +11,7 @@ import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rivven import __version__
 from rivven.app.audit_relay import AuditRelay
@@ -22,7 +22,7 @@ from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Peer
-from rivven.cluster.membership.greeting import Greeter, failure_of
+from rivven.cluster.membership.greeting import Greeter, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeList, NodeRoster, Standing
@@ -50,6 +50,9 @@ from rivven.keys.secret_sharing import SecretSharing
 from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH
 from rivven.peers.network import PeerNetwork
 from rivven.telemetry import Metrics
+
+if TYPE_CHECKING:
+    from rivven.app.cluster_keys import NodeKeys
 
 _log = logging.getLogger("rivven.cluster")
 
@@ -85,7 +88,12 @@ class Cluster:
         self.links.bind()
         self._roster = NodeRoster(self.links.address, os.urandom(8).hex())
         self._greeter = Greeter(
-            config.node.id, self._roster, self.links, settings.join, approve=settings.enrolment == "approve"
+            config.node.id,
+            self._roster,
+            self.links,
+            settings.join,
+            approve=settings.enrolment == "approve",
+            encrypts=config.storage.encryption.enabled,
         )
         self._listening = False
         self._file: MemberFile | None = None
@@ -212,6 +220,22 @@ class Cluster:
             " data directory",
             ExitCode.STORAGE,
         )
+
+    async def claim_keys(self, metadata: MetadataService, replicas: Replicas) -> NodeKeys | None:
+        """Compare this node's encryption with the others', before it stores anything of a topic."""
+        node_id, encryption = self._config.node.id, self._storage.encryption
+        try:
+            metadata.image.nodes.check_encryption(node_id, self._config.storage.encryption.enabled)
+        except RivvenError as error:
+            raise_if_final(error, node_id)
+        if encryption is None:
+            return None
+        from rivven.app.cluster_keys import NodeKeys  # Only encryption needs these.
+
+        assert self._log is not None
+        keys = NodeKeys(encryption, metadata, replicas, self.links, self._log.runner.reached)
+        await keys.claim()
+        return keys
 
     async def replicate(self, metadata: MetadataService, replicas: Replicas, metrics: Metrics) -> None:
         """Prepare to lead and to follow. Other nodes went on changing topics while the logs were opened."""

@@ -18,7 +18,10 @@ from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
-from rivven.cluster.metadata.nodes import Node, NodeChanged, member_of
+from rivven.cluster.metadata.holders import TopicHolders
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.key_orders import MemberKeys, claim_of
+from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, member_of
 from rivven.cluster.metadata.placement import RecoverCluster
 from rivven.cluster.metadata.rows import NO_LEADER, Row
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
@@ -54,7 +57,13 @@ async def found(
     replicas = Replicas(storage.directory, metadata.topic_defaults, storage.topic_keys)
     await replicas.sync_with(image)  # Recovery may raise leader epochs for the last time.
     node = Node(
-        node_id, member_of(node_id, 1), links.fingerprint, links.address, epoch=1, software=__version__
+        node_id,
+        member_of(node_id, 1),
+        links.fingerprint,
+        links.address,
+        epoch=1,
+        software=__version__,
+        defaults={ENCRYPTED: "true"} if config.storage.encryption.enabled else {},
     )
     image.apply(NodeChanged(node))
     for topic in list(image.topics.values()):
@@ -70,13 +79,25 @@ async def found(
     moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
     image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
     image.apply(BrokerConfigsChanged(str(node_id), own))
+    _take_over_security(image, node, storage, replicas, links)
+    storage.remove_quorum_journal()
+    await member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
+    file.state = MemberState(node.member, counter=1)
+
+
+def _take_over_security(
+    image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
+) -> None:
+    """This is part of the first snapshot, so that no node that joins can be earlier."""
     if head := image.of(AuditHeads).head():
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
     image.apply(sealed_secret(SCRAM_DECOY, decoy_key(storage.secrets), links))
-    storage.remove_quorum_journal()
-    await member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
-    file.state = MemberState(node.member, counter=1)
+    if (encryption := storage.encryption) is not None:
+        keks = {claim_of(encryption.provider.name, kek) for kek in encryption.topic_keys.kek_ids()}
+        image.apply(MemberKeys(node.member, tuple(sorted(keks))))
+        for topic_id in {partition.topic_id for partition in replicas if partition.log.plaintext_history}:
+            image.apply(TopicHolders(topic_id, (node.member,), (node.member,)))
 
 
 class Recovery(NamedTuple):

@@ -15,6 +15,7 @@ from functools import partial
 from typing import NamedTuple
 from uuid import UUID
 
+from rivven.api.encryption_rule import KeyNames
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
@@ -23,8 +24,10 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
 from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
+from rivven.keys.erasure_files import ErasureFiles
+from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.held_topics import TracesOf
-from rivven.keys.key_file import KeyFileRefused, make_directory
+from rivven.keys.key_file import KeyFileRefused, PrivateFiles, make_directory
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store
 from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
 from rivven.keys.loader import load_provider
@@ -90,7 +93,9 @@ class Encryption:
         self.secrets = secrets
         self.topic_keys = topic_keys
         self.journal_was_sealed = journal_was_sealed
-        self.key_names = KnownKeys(opened.provider)
+        self.key_names: KeyNames = KnownKeys(opened.provider)
+        self.files = ErasureFiles(PrivateFiles(), opened.store)
+        self.signing = ErasureSigning(secrets, os.urandom)
 
     def journal_key(self) -> JournalKey:
         """The key of the metadata journal."""
@@ -180,6 +185,7 @@ async def open_encryption(
         raise StartFailed(f"storage.encryption.key_source: {error}", hint, ExitCode.CONFIG) from None
     except KeyProviderError as error:
         raise refusal(settings, error) from None
+    provider.node_id = None if config.cluster is None else config.node.id
     opened: OpenedKeys | None = None
     try:
         opened = await _insist(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.encryption import Encryption
 from rivven.audit.trail import AuditTrail
@@ -14,10 +12,7 @@ from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.keks import Keks
-from rivven.keys.key_file import PrivateFiles
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.topic_erasure import TopicErasure
 from rivven.log.checkpoint import PartitionKey
@@ -46,7 +41,7 @@ async def start_key_operations(
     """Start the service, and resume re-encryption and interrupted operations. Raises StartFailed."""
     settings = config.storage.encryption
     encryption.watched_by(metrics)
-    files = ErasureFiles(PrivateFiles(), encryption.store)
+    files = encryption.files
 
     def logs() -> list[PartitionLog]:
         return [partition.log for partition in replicas]
@@ -63,7 +58,7 @@ async def start_key_operations(
         keks=Keks(encryption.provider, encryption.topic_keys, encryption.metadata_key, files),
         topic_keys=encryption.topic_keys,
         files=files,
-        signing=ErasureSigning(encryption.secrets, os.urandom),
+        signing=encryption.signing,
         audit_signing=audit_signing,
         topics=TopicErasure(metadata, replicas, f"{config.data_dir}/{PARTITIONS_NAME}"),
         metadata=metadata,
@@ -74,7 +69,6 @@ async def start_key_operations(
         metrics=metrics,
         rotation_days=settings.key_rotation_days,
     )
-    operations.in_cluster = config.cluster is not None
     try:
         await operations.start()
     except RivvenError as error:

@@ -6,6 +6,7 @@ import asyncio
 import json
 
 from rivven.app.metadata import offline_metadata
+from rivven.app.storage import QUORUM_JOURNAL
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
@@ -30,6 +31,12 @@ def make_keys(config: Config) -> dict[str, str]:
             f"{bootstrap}: this data directory has keys already",
             "nothing was changed; rivven keys rotate makes a new key-encryption key",
             ExitCode.DATA_DIRECTORY,
+        )
+    if config.cluster is not None and (config.cluster.join or (config.data_dir / QUORUM_JOURNAL).exists()):
+        raise StartFailed(
+            "in a cluster, a node makes its keys when it starts",
+            "nothing was changed; start it",
+            ExitCode.CLUSTER,
         )
     asyncio.run(_start_once(config))
     made = json.loads(bootstrap.read_bytes())

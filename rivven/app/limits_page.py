@@ -190,6 +190,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Keys of encrypted storage": (
         L("keys of a topic that segments still use", "keys.key_store:KEYS_MAX", "422"),
         L("keys of a keyring file", "rivven_keys.keyring:KEKS_MAX", "422"),
+        L(
+            "unfinished operations on the keys of a cluster",
+            "cluster.metadata.key_orders:OPEN_ORDERS_MAX",
+            "422",
+        ),
         L("name of a key", "http.admin.keys:KEY_NAME_MAX", "422", "characters"),
     ),
     "Logins": (

@@ -31,6 +31,7 @@ class Call(IntEnum):
     QUORUM = 7
     USERS = 20
     AUDIT = 21
+    KEYS = 22
 
 
 class Unreachable(RivvenError):

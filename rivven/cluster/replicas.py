@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 from uuid import UUID
@@ -112,6 +112,8 @@ class Replicas:
         """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
         self.review: Callable[[Partition], None] | None = None
         """Gives a copy the role that it has in the newest image, or takes a removed copy's role away."""
+        self.before_deletion: Callable[[UUID], Awaitable[None]] | None = None
+        """Gets a last look at the files and keys of a deleted topic."""
         self._kind = Partition
         if node_id is not None:
             from rivven.cluster.replication.replica import Replica  # only a cluster needs it
@@ -336,6 +338,8 @@ class Replicas:
             partition.log.update_config(config)
 
     async def _remove(self, name: str) -> None:
+        if self.before_deletion is not None:
+            await self.before_deletion(self._topics[name].topic_id)
         hosted = self._topics.pop(name)
         del self._names[hosted.topic_id]
         gone = await self._drop(hosted, list(hosted.by_index))

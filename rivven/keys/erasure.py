@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 RECORD_VERSION: Final = 1
@@ -109,6 +109,8 @@ class Erasure:
     accepted_plaintext: bool
     step: Step = Step.PLANNED
     finished_ms: int | None = None
+    part_of: dict[str, Any] | None = None
+    """In a cluster: the `certificate_id` of the whole erasure, and this `node`."""
 
     @property
     def plaintext_history(self) -> bool:
@@ -152,6 +154,13 @@ class Erasure:
         return replace(self, old_keks=keks)
 
 
+class Plan(NamedTuple):
+    """A node's part of an erasure, before the provider was asked for the KEKs of these key names."""
+
+    erasure: Erasure
+    names: tuple[str, ...]
+
+
 def partition_of(index: int, plaintext_history: bool, segments: Iterable[ErasedSegment]) -> ErasedPartition:
     """One partition with its sums."""
     found = tuple(segments)
@@ -184,6 +193,8 @@ def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...
 def encode(erasure: Erasure) -> dict[str, Any]:
     """The record as plain values, as the key store keeps them."""
     fields = {"kind": KIND, "version": RECORD_VERSION, **asdict(erasure)}
+    if erasure.part_of is None:
+        del fields["part_of"]
     return {**fields, "topic_id": str(erasure.topic_id), "step": str(erasure.step)}
 
 

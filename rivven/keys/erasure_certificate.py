@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import asdict
@@ -23,6 +24,8 @@ from rivven.keys.erasure import Erasure
 
 FORMAT: Final = "rivven-erasure-certificate"
 VERSION: Final = 1
+CLUSTER_VERSION: Final = 2
+"""A cluster's certificate and its parts. An older reader would take one part for the whole."""
 CERTIFICATE_BYTES_MAX: Final = 64 << 20
 """A certificate with every listed segment has some 3 MB; stops a wrong file from filling memory."""
 
@@ -47,6 +50,8 @@ LIMITS: Final = (
     " key-encryption keys themselves were kept in that file",
 )
 
+_PEM: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]*-----END PUBLIC KEY-----")
+
 Sign = Callable[[bytes], bytes]
 
 
@@ -63,7 +68,7 @@ class Verified(NamedTuple):
 
 def certificate_of(erasure: Erasure, key_id: str, sign: Sign) -> bytes:
     """The signed certificate of an erasure whose keys are destroyed; the same bytes each time."""
-    return _signed(_fields(erasure), key_id, sign)
+    return signed(_fields(erasure), key_id, sign)
 
 
 def completion_of(
@@ -81,7 +86,7 @@ def completion_of(
         "pending_until": None,
         "key_encryption_keys": keks,
     }
-    return _signed(fields, key_id, sign)
+    return signed(fields, key_id, sign)
 
 
 def signing_key_of(content: bytes) -> str:
@@ -89,10 +94,10 @@ def signing_key_of(content: bytes) -> str:
     return str(_parsed(content)[1]["key_id"])
 
 
-def _signed(fields: dict[str, Any], key_id: str, sign: Sign) -> bytes:
+def signed(fields: dict[str, Any], key_id: str, sign: Sign) -> bytes:
     value = b64encode(sign(canonical(fields))).decode("ascii")
-    signed = {**fields, "signature": {"algorithm": "Ed25519", "key_id": key_id, "value": value}}
-    return json.dumps(signed, indent=2, sort_keys=True).encode("ascii") + b"\n"
+    whole = {**fields, "signature": {"algorithm": "Ed25519", "key_id": key_id, "value": value}}
+    return json.dumps(whole, indent=2, sort_keys=True).encode("ascii") + b"\n"
 
 
 def canonical(fields: dict[str, Any]) -> bytes:
@@ -101,11 +106,12 @@ def canonical(fields: dict[str, Any]) -> bytes:
 
 
 def verify(content: bytes, public_pem: bytes) -> Verified:
-    """Check a certificate with an exported public key. Raises CertificateRefused."""
+    """Check a certificate with exported public keys. Raises CertificateRefused."""
     if len(content) > CERTIFICATE_BYTES_MAX:
         raise CertificateRefused("the file is too large to be an erasure certificate")
     fields, signature = _parsed(content)
-    public = _public_key(public_pem)
+    keys = [_public_key(pem) for pem in _PEM.findall(public_pem) or [public_pem]]
+    public = next((key for key in keys if key_id_of(key.public_bytes_raw()) == signature["key_id"]), keys[0])
     try:
         public.verify(b64decode(signature["value"], validate=True), canonical(fields))
     except InvalidSignature:
@@ -118,6 +124,27 @@ def verify(content: bytes, public_pem: bytes) -> Verified:
     except (ValueError, TypeError):
         raise CertificateRefused("the signature is not base64") from None
     return Verified(fields, key_id_of(public.public_bytes_raw()))
+
+
+def verify_whole(content: bytes, public_pem: bytes) -> Verified:
+    """Like `verify`, but checks each part of a cluster's certificate too, and refuses a part by itself."""
+    whole = verify(content, public_pem)
+    fields = whole.fields
+    if fields["version"] == VERSION:
+        return whole
+    if not isinstance(fields.get("parts"), list):
+        raise CertificateRefused("it is the part of one node, and says nothing about the other copies")
+    for number, part in enumerate(fields["parts"], 1):
+        try:
+            verify(canonical(part), public_pem)
+        except CertificateRefused as error:
+            raise CertificateRefused(f"part {number}: {error}") from None
+        owner = part.get("part_of", {})
+        if (owner.get("certificate_id"), part["topic"]) != (fields["certificate_id"], fields["topic"]):
+            raise CertificateRefused(f"part {number} belongs to another erasure")
+        if fields["state"] == COMPLETE != part["state"] and owner["node"] not in fields["not_covered"]:
+            raise CertificateRefused(f"part {number} is not complete")
+    return whole
 
 
 def key_id_of(raw: bytes) -> str:
@@ -134,8 +161,8 @@ def _parsed(content: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
         raise CertificateRefused("it is not JSON") from None
     if not isinstance(fields, dict) or fields.get("format") != FORMAT:
         raise CertificateRefused("it is not an erasure certificate of Rivven")
-    if fields.get("version") != VERSION:
-        raise CertificateRefused(f"format {fields.get('version')!r}, this version reads {VERSION}")
+    if fields.get("version") not in (VERSION, CLUSTER_VERSION):
+        raise CertificateRefused(f"format {fields.get('version')!r}, this version reads 1 and 2")
     signature = fields.pop("signature", None)
     if not isinstance(signature, dict) or signature.keys() != {"algorithm", "key_id", "value"}:
         raise CertificateRefused("it is not signed")
@@ -170,6 +197,7 @@ def _fields(erasure: Erasure) -> dict[str, Any]:
     return {
         "format": FORMAT,
         "version": VERSION,
+        **({"version": CLUSTER_VERSION, "part_of": erasure.part_of} if erasure.part_of else {}),
         "certificate_id": erasure.id,
         "cluster_id": erasure.cluster_id,
         "topic": {"name": erasure.topic, "topic_id": str(erasure.topic_id)},

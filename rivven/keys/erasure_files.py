@@ -23,15 +23,17 @@ from typing import Any, Final
 from uuid import UUID
 
 from rivven.keys import key_file
-from rivven.keys.erasure import FORMERLY_PLAIN_MAX, Erasure, FormerlyPlain, decode, encode
+from rivven.keys.erasure import FORMERLY_PLAIN_MAX, Erasure, FormerlyPlain, Plan, decode, encode
 from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, PENDING
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import KeyStore
 from rivven.keys.operations import CertificateEntry
+from rivven.keys.public_keys import safe_name
 from rivven.log.files import Files
 
 KEKS_MAGIC: Final = b"RVKH"
 PLAIN_MAGIC: Final = b"RVKP"
+PLAN_MAGIC: Final = b"RVKE"
 KEKS_MAX: Final = 1_000
 """KEKs remembered that are not destroyed: one a day for three years, and with the longest ids a file that can
 be read back. The oldest are forgotten then."""
@@ -55,6 +57,7 @@ class ErasureFiles:
         self._keks_changing = threading.Lock()
         self._certificates = f"{store.path}/certificates"
         self._plain = f"{store.path}/plain"
+        self._plans = f"{store.path}/plans"
         self._entries: dict[str, CertificateEntry] = {}
         """Of certificates read before, which do not change: at most CERTIFICATES_MAX."""
 
@@ -72,6 +75,28 @@ class ErasureFiles:
     def clear_erasure(self) -> None:
         """Record that no erasure is running. Raises KeyProviderError."""
         self._store.set_operation(None)
+
+    def load_plan(self, order_id: str) -> Plan | None:
+        """Raises KeyProviderError, as do the next two."""
+        found = key_file.read(self._files, self._plan_path(order_id), PLAN_MAGIC, "plan of an erasure")
+        if found is None:
+            return None
+        try:
+            erasure, names = json.loads(found[1])
+            return Plan(decode(erasure), tuple(names))
+        except (ValueError, TypeError):
+            raise KeyFileRefused(f"{self._plan_path(order_id)}: does not hold a plan") from None
+
+    def save_plan(self, order_id: str, plan: Plan) -> None:
+        key_file.make_directory(self._files, self._plans)
+        content = json.dumps([encode(plan.erasure), plan.names], separators=(",", ":")).encode()
+        key_file.replace(self._files, self._plan_path(order_id), PLAN_MAGIC, content)
+
+    def remove_plan(self, order_id: str) -> None:
+        key_file.remove(self._files, self._plan_path(order_id))
+
+    def _plan_path(self, order_id: str) -> str:
+        return f"{self._plans}/{safe_name(order_id)}"
 
     # -- certificates ----------------------------------------------------------------------------------------
 
@@ -125,12 +150,14 @@ class ErasureFiles:
         fields = self._fields(certificate_id)
         if fields is None:
             return None
+        whole = fields.get("part_of")
         return CertificateEntry(
             certificate_id,
             fields["topic"]["name"],
             str(fields["state"]),
             str(fields.get("completed_at", fields["finished_at"])),
             str(fields.get("completes", "")),
+            part_of=str(whole.get("certificate_id")) if isinstance(whole, dict) else "",
         )
 
     def _fields(self, certificate_id: str) -> dict[str, Any] | None:

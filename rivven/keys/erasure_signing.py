@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -18,6 +19,7 @@ from rivven.keys.erasure_certificate import (
     certificate_of,
     completion_of,
     key_id_of,
+    signed,
     signing_key_of,
     verify,
 )
@@ -41,6 +43,10 @@ class ErasureSigning:
         """Sign the certificate of a finished erasure. The public key is stored before this returns."""
         key, key_id = self._present()
         return certificate_of(erasure, key_id, key.sign)
+
+    def signed(self, fields: dict[str, Any]) -> bytes:
+        key, key_id = self._present()
+        return signed(fields, key_id, key.sign)
 
     def completion(
         self, pending: bytes, certificate_id: str, completed_ms: int, destroyed: Collection[str]

@@ -82,16 +82,15 @@ class KeyOperations:
         self.age = KeyAge(keks, trail, clock, rotation_days, self._alone, self._rewrap)
         self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
         self._busy = ""
-        self.in_cluster = False
         metrics.watch_key_work(
             lambda: sum(progress.done_bytes for progress in self.progress()),
             lambda: sum(progress.left_bytes for progress in self.progress()),
-            lambda: self._shredding.running is not None,
-            lambda: bool(self._shredding.problem),
+            lambda: self.shredding.running is not None,
+            lambda: bool(self.shredding.problem),
             lambda: self.completion.pending,
             lambda: self.completion.called_off,
         )
-        self._shredding = TopicShredding(
+        self.shredding = TopicShredding(
             keks=keks,
             topic_keys=topic_keys,
             files=files,
@@ -110,7 +109,7 @@ class KeyOperations:
         # An older copy of the data directory may lack topics, so also keep every topic that has keys.
         here = {*self._metadata.image.topics_by_id, *self._topic_keys.stored()}
         await asyncio.to_thread(self._files.forget_plain, here)
-        await self._shredding.start()
+        await self.shredding.start()
         self._tasks.spawn(self.age.follow(), "age of keys")
         self._tasks.spawn(self.completion.follow(), "completion of erasures")
         self._tasks.spawn(self._uses.keep_counting(), "count of keys")
@@ -125,12 +124,12 @@ class KeyOperations:
     @property
     def running(self) -> Erasure | None:
         """The erasure under way."""
-        return self._shredding.running
+        return self.shredding.running
 
     @property
     def problem(self) -> str:
         """Why the running erasure is stalled."""
-        return self._shredding.problem
+        return self.shredding.problem
 
     async def inventory(self) -> KeyInventory:
         """Every KEK and topic key, and what is sealed under them. Raises KeyProviderError."""
@@ -145,11 +144,13 @@ class KeyOperations:
                 found.append(_shown(topic, state.done_bytes, state.left_bytes, state.finished, state.problem))
         return found
 
+    async def rewrites(self) -> Sequence[RewriteProgress]:
+        return self.progress()
+
     # -- changing --------------------------------------------------------------------------------------------
 
     async def rotate(self, name: str) -> Rotated:
         """A new KEK, in effect at once. Raises RivvenError."""
-        self._refuse_in_cluster()
         with self._alone("a rotation"):
             made = await self._keks.rotate(name)
             await self._uses.count()
@@ -157,7 +158,6 @@ class KeyOperations:
 
     async def rewrap(self) -> Rewrapped:
         """Wrap every key under the newest KEK of its name. Raises RivvenError if any key fails."""
-        self._refuse_in_cluster()
         with self._alone("a rewrap"):
             return await self._rewrap()
 
@@ -173,9 +173,7 @@ class KeyOperations:
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         """Begin to rewrite a topic under a new topic key, unless that is under way. Raises RivvenError."""
-        found = self._topic(topic)
-        if not self._metadata.topic_config(found).encryption_enabled:
-            raise KeyOperationRefused(f"{topic} is not encrypted: set its encryption.enabled to true first")
+        found = self.encrypted_topic(topic)
         with self._alone("the start of a re-encryption"):
             await self._note_plain(found)  # there may be new ones since the first request
             if found.topic_id not in self._topic_keys.rewriting():
@@ -221,8 +219,7 @@ class KeyOperations:
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
-        self._refuse_in_cluster()
-        return await self._shredding.shred(topic, principal, accept_plaintext=accept_plaintext)
+        return await self.shredding.shred(topic, principal, accept_plaintext=accept_plaintext)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
         """Every certificate, after completing the pending ones that are ready. Raises KeyProviderError."""
@@ -257,12 +254,13 @@ class KeyOperations:
 
     # -- rules -----------------------------------------------------------------------------------------------
 
-    def _refuse_in_cluster(self) -> None:
-        if self.in_cluster:
-            raise KeyOperationRefused("this would change the keys of one node only, so a cluster refuses it")
+    def encrypted_topic(self, topic: str) -> Topic:
+        found = self._topic(topic)
+        if not self._metadata.topic_config(found).encryption_enabled:
+            raise KeyOperationRefused(f"{topic} is not encrypted: set its encryption.enabled to true first")
+        return found
 
     def _topic(self, name: str) -> Topic:
-        self._refuse_in_cluster()
         topic = self._metadata.image.topics.get(name)
         if topic is None:
             raise NotFound("there is no such topic")
@@ -275,9 +273,9 @@ class KeyOperations:
         An erasure that only has old KEKs left to destroy does not block other operations. Those KEKs wrap
         nothing, new keys use newer ones, and a provider may refuse the destruction for a long time.
         """
-        erasure = self._shredding.running
+        erasure = self.shredding.running
         if erasure is not None and not (beside_shredding or erasure.only_destroys):
-            raise self._shredding.busy()
+            raise self.shredding.busy()
         if self._busy:
             raise KeysBusy(f"{self._busy} is under way")
         self._busy = what

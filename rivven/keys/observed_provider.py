@@ -43,6 +43,11 @@ class ObservedProvider:
         self._provider = provider
         self._calls: Counter[tuple[str, str]] = Counter()
         self._lock = threading.Lock()
+        self.node_id: int | None = None
+        """In a cluster it takes the place of {node} in the names of keys, because nodes share no KEK."""
+
+    def _named(self, key: str) -> str:
+        return key if self.node_id is None else key.replace("{node}", str(self.node_id))
 
     @property
     def name(self) -> str:
@@ -53,16 +58,16 @@ class ObservedProvider:
         return self._calls[operation, outcome]
 
     def current_id(self, key: str) -> str:
-        return self._observed("current_id", lambda: self._provider.current_id(key))
+        return self._observed("current_id", lambda: self._provider.current_id(self._named(key)))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
-        return self._observed("wrap", lambda: self._provider.wrap(key, plain, context))
+        return self._observed("wrap", lambda: self._provider.wrap(self._named(key), plain, context))
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         return self._observed("unwrap", lambda: self._provider.unwrap(wrapped, context))
 
     def rotate(self, key: str) -> str:
-        return self._observed("rotate", lambda: self._provider.rotate(key))
+        return self._observed("rotate", lambda: self._provider.rotate(self._named(key)))
 
     def destroy(self, key_id: str) -> Destruction:
         return self._observed("destroy", lambda: self._provider.destroy(key_id))
@@ -71,7 +76,7 @@ class ObservedProvider:
         return self._observed("state", lambda: self._provider.state(key_id))
 
     def describe(self, key: str) -> list[KekInfo]:
-        return self._observed("describe", lambda: self._provider.describe(key))
+        return self._observed("describe", lambda: self._provider.describe(self._named(key)))
 
     def close(self) -> None:
         self._provider.close()

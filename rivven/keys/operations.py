@@ -47,6 +47,8 @@ class Rotated:
     key_id: str
     previous_id: str
     older_keys: int
+    note: str = ""
+    """In a cluster: which nodes have done it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,7 @@ class Rewrapped:
     rewrapped: int
     unchanged: int
     retirable: tuple[str, ...]
+    note: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +85,7 @@ class CertificateEntry:
     completes: str = ""
     completed_by: str = ""
     problem: str = ""
+    part_of: str = ""
 
 
 class Signing(Protocol):
@@ -119,7 +123,7 @@ class KeyService(Protocol):
         """Give new keys to a topic whose keys are lost, and return the id of the current one."""
         ...
 
-    def progress(self) -> Sequence[RewriteProgress]: ...
+    async def rewrites(self) -> Sequence[RewriteProgress]: ...
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """The signed certificate."""

@@ -68,6 +68,11 @@ class SecretRotation:
                 ErrorCode.POLICY_VIOLATION,
             )
         used = self._used()
+        if self._sharing is not None and self._sharing.lacks(TOKEN_HASH) and used - set(self._keys.key_ids):
+            raise RivvenError(
+                "this node cannot open the cluster's token-hash key: ask another, or revoke the tokens first",
+                ErrorCode.POLICY_VIOLATION,
+            )
         kept = b""
         for number, key_id in enumerate(self._keys.key_ids):
             if number < NEWEST_KEPT or key_id in used:

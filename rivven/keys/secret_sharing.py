@@ -87,12 +87,12 @@ class SecretSharing:
             self._adopt()
             self._changed.set()
 
-    def _lacks(self, name: str) -> bool:
+    def lacks(self, name: str) -> bool:
         return self._shared[name].digest != _digest(self.in_use[name])
 
     def _adopt(self) -> None:
         for name, use in self._users.items():
-            if self._lacks(name) and (secret := _opened(self._shared[name], self._links)):
+            if self.lacks(name) and (secret := _opened(self._shared[name], self._links)):
                 self.in_use[name] = secret
                 use(secret)
 
@@ -124,7 +124,7 @@ class SecretSharing:
             self._saved[name] = await asyncio.to_thread(self._kept.rotate, name, lambda: secret)
 
     async def _seal(self, name: str) -> None:
-        if self._lacks(name):
+        if self.lacks(name):
             raise RivvenError(
                 "it is sealed under another cluster secret; start a node that has it, or set that secret as"
                 " cluster.accepted_secret"

@@ -75,7 +75,7 @@ class Shredder:
     async def begin(self, erasure: Erasure) -> None:
         """Create the new KEKs and store the plan. After that the erasure always runs to completion. If the
         provider creates no KEK, this raises StorageFailed and nothing has changed."""
-        await self._renew(erasure)
+        await self.renew(erasure)
         await asyncio.to_thread(self._records.save_erasure, erasure)
         self.running = erasure
 
@@ -89,7 +89,7 @@ class Shredder:
         steps = (
             (Step.DELETED, self._delete),
             (Step.FORGOTTEN, self._forget),
-            (Step.RENEWED, self._renew),
+            (Step.RENEWED, self.renew),
             (Step.REWRAPPED, self._rewrap),
             (Step.DESTROYED, self._destroy),
         )
@@ -139,7 +139,8 @@ class Shredder:
     async def _forget(self, erasure: Erasure) -> None:
         await self._wrappings.forget(erasure.topic_id)
 
-    async def _renew(self, erasure: Erasure) -> None:
+    async def renew(self, erasure: Erasure) -> None:
+        """Make sure that none of the old KEKs is current. This destroys nothing."""
         for name in erasure.names:
             try:
                 current = await asyncio.to_thread(self._provider.current_id, name)

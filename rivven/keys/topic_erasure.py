@@ -14,11 +14,11 @@ from uuid import UUID
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
-from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
 from rivven.keys.inventory import NOTHING, Stored
+from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_records_before
 from rivven.log.store import SegmentInfo
 
@@ -68,7 +68,7 @@ class TopicErasure:
         """Every partition with its segments, as they are now."""
         found = []
         for count, partition in enumerate(self._replicas.partitions_of(topic.name)):
-            found.append(_erased(partition))
+            found.append(erased_partition(partition.log))
             if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1:
                 await asyncio.sleep(0)
         return found
@@ -123,9 +123,8 @@ def _opens(segment: SegmentInfo, known: Collection[bytes]) -> bool:
     return segment.topic_key_id is None or segment.topic_key_id in known
 
 
-def _erased(partition: Partition) -> ErasedPartition:
+def erased_partition(log: PartitionLog) -> ErasedPartition:
     """A partition that cannot be inspected is assumed to have had plaintext."""
-    log = partition.log
     try:
         segments = [
             ErasedSegment(
@@ -138,6 +137,6 @@ def _erased(partition: Partition) -> ErasedPartition:
             if segment.stored_bytes
         ]
     except RivvenError as error:
-        _log.warning("%s: its segments cannot be listed: %s", partition, error)
-        return partition_of(partition.index, True, ())
-    return partition_of(partition.index, log.plaintext_history, segments)
+        _log.warning("%s: its segments cannot be listed: %s", log.path, error)
+        return partition_of(log.partition, True, ())
+    return partition_of(log.partition, log.plaintext_history, segments)

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
@@ -24,6 +25,7 @@ from rivven.keys.erasure import (
     Erasure,
     MalformedErasure,
     OldKek,
+    Plan,
     bounded,
     with_formerly_plain,
 )
@@ -45,6 +47,9 @@ SEGMENTS_SHOWN_MAX = 10
 """Segments in plain that a refusal names; the certificate lists all that are remembered."""
 
 _log = logging.getLogger("rivven.keys")
+
+Claim = Callable[[Iterable[str]], Awaitable[None]]
+"""Raises RivvenError if another node of the cluster uses one of these KEKs."""
 
 
 class TopicShredding:
@@ -119,10 +124,7 @@ class TopicShredding:
             text += f", which waits after the step {self.running.step}: {self.problem}"
         return KeysBusy(text)
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
-        if self.running is not None:
-            raise self.busy()
+    def erasable(self, topic: str) -> Topic:
         found = self._metadata.image.topics.get(topic)
         if found is None:
             raise NotFound("there is no such topic")
@@ -130,6 +132,13 @@ class TopicShredding:
             raise KeyOperationRefused(f"{topic} is the broker's own topic")
         if not self._metadata.broker_values["delete.topic.enable"]:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
+        return found
+
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
+        """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
+        if self.running is not None:
+            raise self.busy()
+        found = self.erasable(topic)
         with self._alone(f"the shredding of {topic}"):
             await self._topic_keys.freeze(found.topic_id)
             try:
@@ -137,6 +146,35 @@ class TopicShredding:
             except BaseException:
                 self._topic_keys.thaw(found.topic_id)
                 raise
+        return await self._certificate(topic)
+
+    async def rehearse(self, topic: str, claim: Claim) -> bool:
+        """Raise now what would hold up this node's part of a cluster's erasure. Only making a KEK shows that
+        the provider allows it. Returns whether this node has keys of the topic."""
+        found = self.erasable(topic)
+        if found.topic_id not in self._topic_keys.stored():
+            return False
+        if self.running is not None:
+            raise self.busy()
+        with self._alone(f"the shredding of {topic}"):
+            erasure = await self._plan(found, "", accept_plaintext=True)
+            await claim(erasure.old_ids)
+            await self._shredder.renew(erasure)
+        return True
+
+    async def shred_part(self, plan: Plan, claim: Claim) -> bytes:
+        """Do this node's part for a topic that the cluster has deleted."""
+        if self.running is not None:
+            raise self.busy()
+        with self._alone(f"the shredding of {plan.erasure.topic}"):
+            await self._topic_keys.forget(plan.erasure.topic_id)
+            self._check_all_there()
+            erasure = replace(plan.erasure, old_keks=await self._keks_of(plan.names, plan.erasure.old_keks))
+            await claim(erasure.old_ids)
+            await self._shredder.begin(erasure)
+        return await self._certificate(erasure.topic)
+
+    async def _certificate(self, topic: str) -> bytes:
         task = self._tasks.spawn(self._once(), "shredding")
         try:
             async with asyncio.timeout(SHRED_SECONDS_MAX):
@@ -205,10 +243,13 @@ class TopicShredding:
     async def _old_keks(self, stored: StoredTopic, configured: str) -> tuple[OldKek, ...]:
         """Every KEK under which a copy of the key store may hold the topic's keys."""
         names = list(dict.fromkeys((stored.key_name, configured, *stored.former_names)))
+        return await self._keks_of(names, [OldKek(stored.key_name, stored.wrapped.key_id)])
+
+    async def _keks_of(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
         known = await self._keks.known(await self._keks.described(names))
         found = {kek: name for kek, name in known.items() if name in names}
         return tuple(
-            OldKek(name, kek) for kek, name in (found | {stored.wrapped.key_id: stored.key_name}).items()
+            OldKek(name, kek) for kek, name in (found | {kek.key_id: kek.name for kek in used}).items()
         )
 
     def _check_all_there(self) -> None:

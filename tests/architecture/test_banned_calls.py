@@ -132,6 +132,7 @@ RULES = (
             "rivven.keys.topic_erasure": "lists a directory, as above",
             "rivven.keys.keks": "the provider and the key store's files, as above",
             "rivven.keys.shredding": "as above",
+            "rivven.keys.cluster.*": "as above",
             "rivven_client.admin_client": "calls of librdkafka that wait, for programs with an event loop",
             "rivven_client.producer": "the same: a transaction's steps, and the end of librdkafka's threads",
             "rivven_client.worker": "is the place where a client has its thread",

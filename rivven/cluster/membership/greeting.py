@@ -27,6 +27,7 @@ _HINTS = {
     " rivven cluster replace {node}",
     ErrorCode.BROKER_ID_NOT_REGISTERED: "to join again, start it with an empty data directory",
     ErrorCode.UNSUPPORTED_VERSION: "install a version that knows the cluster's level",
+    ErrorCode.SECURITY_DISABLED: "set up storage.encryption on this node, with keys of its own",
     ErrorCode.POLICY_VIOLATION: "remove another node first",
     ErrorCode.INVALID_CONFIG: "give it the same value on all nodes; to change it, first set it as a dynamic"
     " setting of the whole cluster",
@@ -40,6 +41,7 @@ class Greeting(Struct, frozen=True):
     levels: tuple[int, int]
     outdated: bool = False
     seen: tuple[int, int] = (0, 0)
+    encrypts: bool = False
 
 
 class Welcome(Struct, frozen=True):
@@ -73,13 +75,21 @@ class Greeter:
     """Makes and answers greetings. `join` are the addresses in the configuration."""
 
     def __init__(
-        self, node_id: int, roster: NodeRoster, links: Links, join: Sequence[str], *, approve: bool
+        self,
+        node_id: int,
+        roster: NodeRoster,
+        links: Links,
+        join: Sequence[str],
+        *,
+        approve: bool,
+        encrypts: bool = False,
     ) -> None:
         self._node_id = node_id
         self._roster = roster
         self._links = links
         self._join = join
         self._approve = approve
+        self._encrypts = encrypts
         self.rewound = False
         """Whether another node knows a higher counter of this member than its file has."""
         self.problems: dict[str, RivvenError] = {}
@@ -107,7 +117,7 @@ class Greeter:
             )
         while True:
             for address in addresses:
-                answer = await self._greet(address, Greeting(LEVELS), ENROL_SECONDS)
+                answer = await self._greet(address, Greeting(LEVELS, encrypts=self._encrypts), ENROL_SECONDS)
                 if answer is None:
                     raise_if_final(self.problems[address], self._node_id)
                     line = f"waiting to join: {self.problems[address]}"
@@ -182,7 +192,12 @@ class Greeter:
         else:
             _check_address(hello.address)
             enrolment = EnrolNode(
-                peer.node_id, peer.fingerprint, hello.address, greeting.levels, not self._approve
+                peer.node_id,
+                peer.fingerprint,
+                hello.address,
+                greeting.levels,
+                not self._approve,
+                greeting.encrypts,
             )
             node = roster.newest.nodes.get(peer.node_id)
             if not self._approve or node is None or node.member or node.fingerprint != peer.fingerprint:

@@ -34,7 +34,7 @@ class EventCodec(Struct, frozen=True):
 
 
 def struct_codec(event: type, kind: str, key_field: str) -> EventCodec:
-    """The codec of an event whose members are its fields."""
+    """The codec of an event whose members are its fields. None of them may be named `kind`."""
     return EventCodec(
         event,
         kind,

@@ -5,11 +5,15 @@ The values that it returns are immutable and carry versions, which caches can us
 
 from __future__ import annotations
 
+from typing import Any
+
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.family import Family, Image
+from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.key_orders import KeyOrders
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.placement import Placement
 from rivven.cluster.metadata.quotas import QuotaFamily
@@ -37,6 +41,8 @@ FAMILIES: tuple[type[Family], ...] = (
     QuotaFamily,
     AuditHeads,
     SharedSecrets,
+    Holders,
+    KeyOrders,
 )
 """Every kind of metadata, in the order of a snapshot."""
 
@@ -60,6 +66,12 @@ class MetadataImage(Image):
         self.scram_users = credentials.users
         self.scram_credentials = credentials.verifiers
         self._acls = self.of(Acls)
+        self._topics, self._holders = topics, self.of(Holders)
+
+    def apply(self, event: Any) -> None:
+        super().apply(event)
+        if self.nodes.by_id:
+            self._holders.watch(event, self._topics, self.nodes)
 
     @property
     def cluster_id(self) -> str:

@@ -21,6 +21,8 @@ LEVELS = (1, 1)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""
 
+ENCRYPTED = "encryption.enabled"
+
 
 class Node(Struct, frozen=True, omit_defaults=True):
     """One node. Until its first registration, only the first five fields say anything."""
@@ -44,6 +46,10 @@ class Node(Struct, frozen=True, omit_defaults=True):
     levels: tuple[int, int] = (1, 1)
     defaults: dict[str, str] = {}
     """The topic defaults of its file that differ from the built-in ones."""
+
+    @property
+    def encrypts(self) -> bool:
+        return self.defaults.get(ENCRYPTED) == "true"
 
     @property
     def pinned(self) -> bool:
@@ -90,6 +96,7 @@ class EnrolNode(Struct, frozen=True):
     address: str
     levels: tuple[int, int]
     approved: bool
+    encrypts: bool = False
 
 
 class AdmitNode(Struct, frozen=True):
@@ -160,6 +167,22 @@ class Nodes:
             )
         return None
 
+    def has_member(self, member: int) -> bool:
+        node = self.by_id.get(node_of(member))
+        return node is not None and node.member == member
+
+    def check_encryption(self, node_id: int, encrypts: bool) -> None:
+        """Encryption is switched on node by node. Only a node that is not yet switched may be without it."""
+        old = self.by_id.get(node_id)
+        if encrypts or (old is not None and old.software and not old.encrypts):
+            return
+        for other in self.by_id.values():
+            if other.encrypts and other is not old:
+                raise RivvenError(
+                    f"storage.encryption.enabled is true on node {other.node_id} and false on node {node_id}",
+                    ErrorCode.SECURITY_DISABLED,
+                )
+
     def check_levels(self, node_id: int, levels: tuple[int, int]) -> None:
         if not levels[0] <= self.level <= levels[1]:
             raise RivvenError(
@@ -181,6 +204,7 @@ class Nodes:
     def _enrol(self, command: EnrolNode) -> Decided:
         node_id = command.node_id
         self.check_levels(node_id, command.levels)
+        self.check_encryption(node_id, command.encrypts)
         old = self.by_id.get(node_id)
         if old is None and len(self.by_id) >= NODES_MAX:
             raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)

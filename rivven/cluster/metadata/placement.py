@@ -19,7 +19,7 @@ from rivven.cluster.metadata.assignment import check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
-from rivven.cluster.metadata.nodes import ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
+from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
 from rivven.cluster.metadata.rows import NO_LEADER, Row, Rules, without
 from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
 from rivven.config.broker_settings import synonyms_of
@@ -224,6 +224,7 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     if (old.member, old.fingerprint) != (node.member, node.fingerprint):
         raise RivvenError(f"node {node.node_id} was replaced", ErrorCode.DUPLICATE_BROKER_REGISTRATION)
     nodes.check_levels(node.node_id, node.levels)
+    nodes.check_encryption(node.node_id, node.encrypts)
     others = (nodes.by_id[other] for other in sorted(nodes.alive - {node.node_id}))
     _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
     draft.put_node(replace(node, epoch=nodes.counter + 1, alive=True, draining=old.draining))
@@ -239,7 +240,7 @@ def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, st
         for name in sorted((node.defaults.keys() | other.defaults.keys()) & TOPIC_DEFAULTS.keys()):
             own, theirs = (side.defaults.get(name, TOPIC_DEFAULTS[name]) for side in (node, other))
             key, *_ = (*synonyms_of(name), name)
-            if own != theirs and key not in dynamic:
+            if own != theirs and key not in dynamic and name != ENCRYPTED:
                 raise InvalidConfig(
                     f"{key} is {own} on node {node.node_id} and {theirs} on node {other.node_id}"
                 )

@@ -32,7 +32,7 @@ from rivven.cluster.metadata.config_changes import (
     parsed_topic_value,
 )
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
-from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
 from rivven.cluster.metadata.rows import Row, Rules, first_row, pack_rows, unpack_rows
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topic_settings import running_config
@@ -204,7 +204,7 @@ class Topics:
         dynamic = image.of(BrokerConfigs).by_scope
         defaults = image.broker.topic_defaults(dynamic)
         if isinstance(command, AlterTopicConfigs):
-            return _alter_configs(self, command, defaults)
+            return _alter_configs(self, command, defaults, image)
         problem = None if command.internal else image.topic_names.problem(command.name)
         if problem is not None:
             raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
@@ -312,11 +312,14 @@ def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
     return (Placed(topic.topic_id, tuple(enumerate(topic.rows[first:], first))),) if topic.rows else ()
 
 
-def _alter_configs(topics: Topics, command: AlterTopicConfigs, defaults: Mapping[str, str]) -> Decided:
+def _alter_configs(
+    topics: Topics, command: AlterTopicConfigs, defaults: Mapping[str, str], image: Image
+) -> Decided:
     topic = topics.by_name.get(command.name)
     if topic is None:
         raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     configs = altered_topic_configs(topic.configs, command, defaults, internal=topic.internal)
+    _check_keys(image, configs, topic.configs)
     if command.validate_only or configs == topic.configs:
         return (), None
     return (TopicConfigsChanged(topic.topic_id, configs),), None
@@ -332,6 +335,7 @@ def _create_topic(
     """See `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
     _check_name(topics, command)
     configs = _own_configs(command.configs, defaults)
+    _check_keys(image, configs, NO_CONFIGS)
     partitions = _partition_count(command, image, default_partitions)
     _check_room(image, partitions, partitions)
     assigned = [replicas for _, replicas in sorted(command.assignments)]
@@ -401,6 +405,14 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
     if command.validate_only:
         return (), grown
     return (PartitionsAdded(topic.topic_id, command.count), *_placed(grown, topic.partitions)), grown
+
+
+def _check_keys(image: Image, configs: Mapping[str, str], before: Mapping[str, str]) -> None:
+    """A node without keys could not store its copy of a topic that asks for encryption."""
+    if configs.get(ENCRYPTED) == "true" != before.get(ENCRYPTED):
+        for node in image.of(Nodes).hosts:
+            if not node.encrypts:
+                raise InvalidConfig(f"{ENCRYPTED}: switch storage.encryption on at node {node.node_id} first")
 
 
 def _check_name(topics: Topics, command: CreateTopic) -> None:

@@ -193,7 +193,7 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
 
     @needs_keys
     async def progress(keys: KeyService, call: AdminRequest) -> Listing[ProgressInfo]:
-        return page(keys.progress(), lambda status: status.topic, _progress, call.query)
+        return page(await keys.rewrites(), lambda status: status.topic, _progress, call.query)
 
     describe = Permission(Operation.DESCRIBE)
     return [
@@ -257,8 +257,8 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
             older_topic_keys=made.older_keys,
             effect=(
                 "In effect now, for topic keys made from now on. Existing ones stay under older keys until"
-                " they are rewrapped; no data is rewritten by either."
-            ),
+                f" they are rewrapped; no data is rewritten by either. {made.note}"
+            ).rstrip(),
         )
 
     @needs_keys
@@ -268,7 +268,7 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
             rewrapped=made.rewrapped,
             unchanged=made.unchanged,
             retirable=list(made.retirable),
-            warning=BACKUP_WARNING if made.retirable else "",
+            warning=f"{BACKUP_WARNING} {made.note}".rstrip() if made.retirable else made.note,
         )
 
     @needs_keys

@@ -45,6 +45,8 @@ REFUSES_NOBODY = {
     "core.private_files:*": "the same",
     "cluster.metadata.*:*_ONCE_MAX": "how much one command clears away",
     "cluster.metadata.revocations:FORGOTTEN_PER_COMMAND_MAX": "the same",
+    "cluster.metadata.key_orders:FINISHED_BYTES_MAX": "older certificates stay in the key stores",
+    "cluster.membership.agreed_clock:OFFSET_MS_MAX": "when the leader uses the time of the others",
     "cluster.metadata.tokens:USES_MAX": "how many uses one command notes",
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "groups.groups:INT64_MAX": "a number of the protocol",

@@ -68,7 +68,7 @@ class Keys:
         self.asked.append(("start over", topic))
         return "t2"
 
-    def progress(self) -> Sequence[RewriteProgress]:
+    async def rewrites(self) -> Sequence[RewriteProgress]:
         return [RewriteProgress("orders", TOPIC_ID, 100, 0, True, "")]
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:

@@ -1,0 +1,73 @@
+"""Which members of a cluster ever had a copy of each topic. An erasure has to reach or to name all of them.
+
+No command changes this family. It watches the events of others, and its own appear only in snapshots.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, ClassVar
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
+from rivven.cluster.metadata.rows import Row
+from rivven.cluster.metadata.topics import Placed, Topic, TopicConfigsChanged, TopicDeleted, Topics
+
+
+class TopicHolders(Struct, frozen=True, gc=False):
+    """`plain` are the members that had their copy while it was not encrypted."""
+
+    topic_id: UUID
+    members: tuple[int, ...] = ()
+    plain: tuple[int, ...] = ()
+
+
+class Holders:
+    """It is empty on a single node."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(TopicHolders, "topic-holders", "topic_id"),)
+    commands: ClassVar[tuple[type, ...]] = ()
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_topic: dict[UUID, TopicHolders] = {}
+        self._seen: dict[int, tuple[int, bool]] = {}
+
+    def watch(self, event: Any, topics: Topics, nodes: Nodes) -> None:
+        """The event has been applied."""
+        match event:
+            case Placed(topic_id, rows):
+                self._note(topics.by_id[topic_id], (row for _, row in rows), nodes)
+            case TopicConfigsChanged(topic_id):
+                self._note(topics.by_id[topic_id], topics.by_id[topic_id].rows, nodes)
+            case TopicDeleted(topic_id):
+                self.by_topic.pop(topic_id, None)
+            case NodeChanged(node) if self._seen.get(node.node_id) != (node.member, node.encrypts):
+                self._seen[node.node_id] = node.member, node.encrypts
+                for topic in topics.by_id.values():
+                    self._note(topic, topic.rows, nodes)
+
+    def _note(self, topic: Topic, rows: Iterable[Row], nodes: Nodes) -> None:
+        old = self.by_topic.get(topic.topic_id) or TopicHolders(topic.topic_id)
+        members, plain, own = set(old.members), set(old.plain), topic.configs.get(ENCRYPTED)
+        for node_id in {node_id for row in rows for node_id in row.replicas}:
+            if (node := nodes.by_id.get(node_id)) and node.member:
+                members.add(node.member)
+                if not (node.encrypts if own is None else own == "true"):
+                    plain.add(node.member)
+        self.by_topic[topic.topic_id] = TopicHolders(
+            old.topic_id, tuple(sorted(members)), tuple(sorted(plain))
+        )
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        raise TypeError("this family has no commands")
+
+    def apply(self, event: TopicHolders, version: int) -> None:
+        self.version = version
+        self.by_topic[event.topic_id] = event
+
+    def events(self) -> Iterator[TopicHolders]:
+        return iter(list(self.by_topic.values()))

@@ -1,0 +1,196 @@
+"""The family through which the nodes of a cluster work on their keys together. It holds no secret.
+
+Each member *claims* its KEKs, so that no two share one. An *order* is an operation that each of its members
+carries out on its own keys, however long it is away. The parts of an erasure stay, as its certificate.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, ClassVar, Literal
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.holders import Holders
+from rivven.cluster.metadata.nodes import Nodes, node_of
+from rivven.cluster.metadata.topics import Topics
+from rivven.errors import ErrorCode, RivvenError
+
+OPEN_ORDERS_MAX = 1_000
+"""Operations on keys that wait for a node, or for a provider to destroy a key."""
+
+FINISHED_BYTES_MAX = 4 << 20
+"""The finished erasures that the metadata keeps, about a thousand. Key stores keep older ones."""
+
+KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred"]
+
+
+def claim_of(provider: str, kek_id: str) -> str:
+    """Vault destroys the versions of a key from the oldest on, so all of them belong to one node."""
+    return kek_id.rpartition(":v")[0] if provider == "vault" else kek_id
+
+
+class MemberKeys(Struct, frozen=True):
+    """`public` are the keys that check its certificates, as id and PEM, the present one first."""
+
+    member: int
+    keks: tuple[str, ...]
+    public: tuple[tuple[str, str], ...] = ()
+
+
+class KeyOrder(Struct, frozen=True):
+    """`name` is that of the key or the topic. The leader fills in the last three fields."""
+
+    id: str
+    operation: KeyOperation
+    name: str = ""
+    topic_id: UUID | None = None
+    principal: str = ""
+    accept_plaintext: bool = False
+    requested_ms: int = 0
+    members: tuple[int, ...] = ()
+    plain: tuple[int, ...] = ()
+
+
+class OrderPart(Struct, frozen=True):
+    """What a member has done. In an erasure that is its certificate, compressed, and may be pending."""
+
+    order_id: str
+    member: int
+    complete: bool = True
+    certificate: bytes = b""
+
+
+class OrderDropped(Struct, frozen=True):
+    """A finished order is forgotten."""
+
+    order_id: str
+
+
+class ClaimKeys(Struct, frozen=True):
+    """Replace a member's claims. Reply: None, or DUPLICATE_RESOURCE."""
+
+    keys: MemberKeys
+
+
+class GiveOrder(Struct, frozen=True):
+    """An erasure deletes its topic in the same entry. Reply: the `KeyOrder`."""
+
+    order: KeyOrder
+    validate_only: bool = False
+
+
+class ReportPart(Struct, frozen=True):
+    """Reply: None."""
+
+    part: OrderPart
+
+
+class KeyOrders:
+    """It is empty on a single node."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(MemberKeys, "member-keys", "member"),
+        struct_codec(KeyOrder, "key-order", "id"),
+        struct_codec(OrderPart, "key-order-part", "order_id"),
+        struct_codec(OrderDropped, "key-order-dropped", "order_id"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (ClaimKeys, GiveOrder, ReportPart)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.keys: dict[int, MemberKeys] = {}
+        """Former members stay, because their certificates must still be checked."""
+        self.orders: dict[str, KeyOrder] = {}
+        self.parts: dict[str, dict[int, OrderPart]] = {}
+
+    def unfinished(self, order: KeyOrder) -> list[int]:
+        """The members whose part is not complete. Some may have left the cluster."""
+        parts = self.parts.get(order.id, {})
+        return [member for member in order.members if member not in parts or not parts[member].complete]
+
+    def awaited(self, order: KeyOrder, nodes: Nodes) -> list[int]:
+        return list(filter(nodes.has_member, self.unfinished(order)))
+
+    def due(self, member: int) -> list[KeyOrder]:
+        """What a member still has to do, oldest first."""
+        return [order for order in self.orders.values() if member in self.unfinished(order)]
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        nodes = image.of(Nodes)
+        if isinstance(command, ClaimKeys):
+            return self._claim(command.keys, nodes)
+        if isinstance(command, GiveOrder):
+            events, order = self._give(replace(command.order, requested_ms=now_ms), image)
+            return (() if command.validate_only else events), order
+        known = self.orders.get(command.part.order_id)
+        return ((command.part,) if known and command.part.member in self.awaited(known, nodes) else ()), None
+
+    def _claim(self, keys: MemberKeys, nodes: Nodes) -> Decided:
+        own = node_of(keys.member)
+        for other in self.keys.values():
+            node_id = node_of(other.member)
+            if node_id != own and node_id in nodes.by_id and (shared := set(keys.keks) & set(other.keks)):
+                raise RivvenError(
+                    f"nodes {node_id} and {own} name the same KEK, {min(shared)}, and one would destroy it"
+                    " for the other",
+                    ErrorCode.DUPLICATE_RESOURCE,
+                )
+        return (() if keys == self.keys.get(keys.member) else (keys,)), None
+
+    def _give(self, order: KeyOrder, image: Image) -> Decided:
+        if not re.fullmatch("[0-9a-f]{32}", order.id) or order.id in self.orders:  # It names files.
+            raise _refused("an order needs a new id of 32 hex digits")
+        nodes = image.of(Nodes)
+        for node in nodes.by_id.values():
+            if node.epoch and node.member not in self.keys:
+                raise _refused(f"node {node.node_id} has no keys; set up its storage.encryption first")
+        finished = [old for old in self.orders.values() if not self.awaited(old, nodes)]
+        if len(self.orders) - len(finished) >= OPEN_ORDERS_MAX:
+            raise _refused(f"{OPEN_ORDERS_MAX} operations on keys are unfinished; is a node away?")
+        if order.operation != "shred":
+            order = replace(order, members=tuple(filter(nodes.has_member, self.keys)))
+            return (*self._dropped(finished), order), order
+        assert order.topic_id is not None
+        deleted, _ = image.of(Topics).decide(DeleteTopic(order.topic_id), image, order.requested_ms)
+        holders = image.of(Holders).by_topic[order.topic_id]
+        if holders.plain and not order.accept_plaintext:
+            raise _refused(
+                f"{order.name} was once stored unencrypted on node {node_of(holders.plain[0])}, and"
+                " destroying keys does not reach copies of that; --accept-plaintext-history goes on and"
+                " states it in the certificate"
+            )
+        order = replace(order, members=holders.members, plain=holders.plain)
+        return (*self._dropped(finished), order, *deleted), order
+
+    def _dropped(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:
+        kept = 0
+        for order in reversed(finished):
+            if order.operation != "shred" or kept > FINISHED_BYTES_MAX:
+                yield OrderDropped(order.id)
+            kept += sum(len(part.certificate) for part in self.parts[order.id].values())
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case MemberKeys():
+                self.keys[event.member] = event
+            case KeyOrder():
+                self.orders[event.id], self.parts[event.id] = event, {}
+            case OrderPart():
+                self.parts[event.order_id][event.member] = event
+            case OrderDropped(order_id):
+                del self.orders[order_id], self.parts[order_id]
+
+    def events(self) -> Iterator[Any]:
+        parts = (part for by_member in self.parts.values() for part in by_member.values())
+        return iter([*self.keys.values(), *self.orders.values(), *parts])
+
+
+def _refused(reason: str) -> RivvenError:
+    return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

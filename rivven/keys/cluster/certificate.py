@@ -1,0 +1,78 @@
+"""The certificate of a cluster: the signed part of each node, and who is still missing."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from typing import Any, NamedTuple
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from rivven.cluster.metadata.nodes import node_of
+from rivven.keys.erasure_certificate import CLUSTER_VERSION, COMPLETE, FORMAT, LIMITS, PENDING, timestamp
+
+STATEMENT = (
+    "The topic was deleted in the whole cluster. Each node has its own keys. Every node that ever had a"
+    " copy has signed one of the parts, or is named under waiting_for or not_covered."
+)
+
+
+class ClusterErasure(NamedTuple):
+    """An erasure at one moment. It may be handed to a thread."""
+
+    cluster_id: str
+    order: KeyOrder
+    parts: list[bytes]
+    waiting_for: list[int]
+    not_covered: list[int]
+
+    @classmethod
+    def of(cls, order: KeyOrder, image: MetadataImage) -> ClusterErasure:
+        orders = image.of(KeyOrders)
+        awaited = orders.awaited(order, image.nodes)
+        return cls(
+            image.cluster_id,
+            order,
+            [part.certificate for _, part in sorted(orders.parts[order.id].items())],
+            sorted(map(node_of, awaited)),
+            sorted({node_of(member) for member in orders.unfinished(order) if member not in awaited}),
+        )
+
+    def fields(self) -> dict[str, Any]:
+        order, parts = self.order, [json.loads(zlib.decompress(part)) for part in self.parts]
+        plain = {
+            *map(node_of, order.plain),
+            *(part["part_of"]["node"] for part in parts if part["plaintext_history"]),
+        }
+        dates = [part["pending_until"] for part in parts if part["pending_until"] and self.waiting_for]
+        ends = [part.get("completed_at", part["finished_at"]) for part in parts]
+        return {
+            "format": FORMAT,
+            "version": CLUSTER_VERSION,
+            "certificate_id": order.id,
+            "cluster_id": self.cluster_id,
+            "topic": {"name": order.name, "topic_id": str(order.topic_id)},
+            "requested_by": order.principal,
+            "requested_at": timestamp(order.requested_ms),
+            "finished_at": max(ends, default=timestamp(order.requested_ms)),
+            "state": PENDING if self.waiting_for else COMPLETE,
+            "pending_until": max(dates, default=None),
+            "parts": parts,
+            "waiting_for": self.waiting_for,
+            "not_covered": self.not_covered,
+            "plaintext_history": bool(plain),
+            "plaintext_history_accepted": order.accept_plaintext,
+            "statement": STATEMENT,
+            "does_not_cover": [
+                *(
+                    f"the copy of node {node}, until that node has completed its part"
+                    for node in self.waiting_for
+                ),
+                *(
+                    f"the copy and the keys that node {node} had before it was replaced or removed"
+                    for node in self.not_covered
+                ),
+                *(f"records that node {node} may have stored unencrypted" for node in sorted(plain)),
+                *LIMITS,
+            ],
+        }

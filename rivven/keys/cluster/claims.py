@@ -1,0 +1,78 @@
+"""Tells the cluster which KEKs are this node's, and which public keys check its certificates."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+
+from rivven.cluster.metadata.key_orders import ClaimKeys, KeyOrders, MemberKeys, claim_of
+from rivven.cluster.metadata.service import MetadataService
+from rivven.keys.erasure_signing import ErasureSigning
+from rivven.keys.topic_keys import TopicKeys
+from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, KeyRefused
+
+KEY_SETTING = "encryption.key"
+
+
+class KeyClaims:
+    """Every call raises RivvenError, which is DUPLICATE_RESOURCE if another node has claimed the KEK."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        provider: BuiltInProvider,
+        topic_keys: TopicKeys,
+        signing: ErasureSigning,
+    ) -> None:
+        self.member = metadata.image.nodes.known(metadata.node_id).member
+        self.has_keyring = provider.name == "file"
+        self._metadata = metadata
+        self._provider = provider
+        self._topic_keys = topic_keys
+        self._signing = signing
+        self._by_name: dict[str, set[str]] = {}
+        self._alone = asyncio.Lock()
+
+    async def renew(self) -> None:
+        """Claim the KEKs that are in use, and those that the settings of topics lead to."""
+        topics = self._metadata.image.topics.values()
+        names = {"", *(topic.configs.get(KEY_SETTING, "") for topic in topics)}
+        used = {"", *(stored.key_name for stored in self._topic_keys.stored().values())}
+        found = {}
+        for name in sorted(names - self._by_name.keys()):
+            with suppress(KeyProviderError):  # Its topics say what is wrong, and it is asked for again.
+                found[name] = await asyncio.to_thread(
+                    self._keks_of, name, self.has_keyring and name not in used
+                )
+        await self.claim(set().union(*found.values()))
+        self._by_name |= found
+
+    async def claim_name(self, name: str) -> None:
+        keks = await asyncio.to_thread(self._keks_of, name, False)
+        await self.claim(keks)
+        self._by_name[name] = keks
+
+    async def claim(self, keks: Iterable[str]) -> None:
+        async with self._alone:
+            every = self._topic_keys.kek_ids().union(keks, *self._by_name.values())
+            public = await asyncio.to_thread(self._signing.public_keys)
+            keys = MemberKeys(
+                self.member,
+                tuple(sorted({claim_of(self._provider.name, kek) for kek in every})),
+                tuple((key.key_id, key.pem) for key in public),
+            )
+            if keys != self._metadata.image.of(KeyOrders).keys.get(self.member):
+                await self._metadata.submit(ClaimKeys(keys))
+
+    def _keks_of(self, name: str, may_create: bool) -> set[str]:
+        """The keyring of a new node lacks the names that the others have."""
+        try:
+            keks = {self._provider.current_id(name)}
+        except KeyGone:
+            if not may_create:
+                raise
+            keks = {self._provider.rotate(name)}
+        with suppress(KeyRefused):
+            keks.update(kek.key_id for kek in self._provider.describe(name))
+        return keks

@@ -1,0 +1,109 @@
+"""Writes down what this node holds of a topic that the cluster shreds, before its files and keys are deleted.
+
+The deletion never waits for a provider. The KEKs are destroyed afterwards, by this plan.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from uuid import UUID
+
+from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_settings import running_config
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.keys.erasure import Erasure, OldKek, Plan, bounded, with_formerly_plain
+from rivven.keys.erasure_files import ErasureFiles
+from rivven.keys.topic_erasure import erased_partition
+from rivven.keys.topic_keys import TopicKeys
+from rivven.log.directory import LogDirectory
+
+_log = logging.getLogger("rivven.keys")
+
+
+def part_id(order: KeyOrder, member: int) -> str:
+    """The id of a member's first certificate for an order."""
+    return hashlib.sha256(f"{order.id} {member}".encode()).hexdigest()[:32]
+
+
+class ErasurePlans:
+    """Belongs to the event loop."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        directory: LogDirectory,
+        topic_keys: TopicKeys,
+        files: ErasureFiles,
+        provider: str,
+    ) -> None:
+        self._member = metadata.image.nodes.known(metadata.node_id).member
+        self._metadata = metadata
+        self._directory = directory
+        self._topic_keys = topic_keys
+        self._files = files
+        self._provider = provider
+        self._alone = asyncio.Lock()
+
+    async def before_deletion(self, topic_id: UUID | None = None) -> None:
+        """Plan the erasure of a topic, or of all, if one was ordered. None is missing when this returns."""
+        tried: set[str] = set()
+        while orders := [
+            order
+            for order in self._metadata.image.of(KeyOrders).due(self._member)
+            if order.operation == "shred" and topic_id in (None, order.topic_id) and order.id not in tried
+        ]:
+            for order in orders:
+                tried.add(order.id)
+                try:
+                    await self.plan(order)
+                except (RivvenError, OSError) as error:
+                    _log.error(
+                        "the certificate of %s will not list this node's segments: %s", order.name, error
+                    )
+
+    async def plan(self, order: KeyOrder) -> Plan:
+        """The stored plan, or a new one. Raises RivvenError."""
+        async with self._alone:
+            plan = await asyncio.to_thread(self._files.load_plan, order.id)
+            if plan is None:
+                plan = await self._new_plan(order)
+                await asyncio.to_thread(self._files.save_plan, order.id, plan)
+            return plan
+
+    async def _new_plan(self, order: KeyOrder) -> Plan:
+        topic_id = order.topic_id
+        assert topic_id is not None
+        await self._topic_keys.freeze(topic_id)
+        stored = self._topic_keys.stored().get(topic_id)
+        indexes = sorted(index for topic, index in self._directory.stored() if topic == topic_id)
+        config = running_config({}, self._metadata.topic_defaults)
+        plain = await asyncio.to_thread(self._files.plain_segments, topic_id)
+        partitions = [
+            with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0)))
+            async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config))
+        ]
+        key_ids = {segment.topic_key_id for part in partitions for segment in part.segments}
+        if stored is None:  # A copy of the key store may have its keys, under any name.
+            names = ("", *(await asyncio.to_thread(self._files.keks)).values())
+        else:
+            names = (stored.key_name, *stored.former_names)
+            key_ids.update(key_id.hex() for key_id in stored.key_ids)
+        erasure = Erasure(
+            id=part_id(order, self._member),
+            cluster_id=self._metadata.image.cluster_id,
+            topic_id=topic_id,
+            topic=order.name,
+            principal=order.principal,
+            requested_ms=order.requested_ms,
+            provider=self._provider,
+            partitions=bounded(partitions),
+            topic_key_ids=tuple(sorted(filter(None, key_ids))),
+            old_keks=() if stored is None else (OldKek(stored.key_name, stored.wrapped.key_id),),
+            accepted_plaintext=order.accept_plaintext,
+            part_of={"certificate_id": order.id, "node": self._metadata.node_id},
+        )
+        return Plan(erasure, tuple(dict.fromkeys(names)))

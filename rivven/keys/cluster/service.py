@@ -1,0 +1,305 @@
+"""`rivven keys` at any node of a cluster: checks with the others, gives the order, and adds up their answers.
+
+Only the order in the metadata makes a node act. The calls between nodes ask how far it has come.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from msgspec import Struct, msgpack
+
+from rivven.cluster.links import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
+from rivven.cluster.metadata.key_orders import GiveOrder, KeyOrder, KeyOrders
+from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
+from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.claims import KEY_SETTING, KeyClaims
+from rivven.keys.cluster.totals import total_inventory, total_progress
+from rivven.keys.cluster.worker import OrderWorker
+from rivven.keys.erasure import Erasure
+from rivven.keys.erasure_certificate import COMPLETE, PENDING, timestamp
+from rivven.keys.inventory import KeyInventory
+from rivven.keys.key_operations import KeyOperations
+from rivven.keys.operations import CertificateEntry, KeyOperationRefused, Rewrapped, RewriteProgress, Rotated
+from rivven.keys.public_keys import PublicKey
+from rivven.keys.secrets import Entropy
+
+T = TypeVar("T")
+
+ANSWER_SECONDS = 50.0
+"""An erasure asks twice, and the Admin API ends every answer after 120 s."""
+POLL_SECONDS = 0.2
+
+
+class Question(Struct, frozen=True, array_like=True):
+    """It is answered once the image has reached `index`."""
+
+    what: str
+    subject: str
+    index: int
+
+
+class ClusterKeys:
+    """Implements `keys.operations.KeyService` and `api.encryption_rule.KeyNames`."""
+
+    def __init__(
+        self,
+        *,
+        local: KeyOperations,
+        claims: KeyClaims,
+        worker: OrderWorker,
+        check_name: Callable[[str], Awaitable[None]],
+        metadata: MetadataService,
+        reached: Callable[[int], Awaitable[None]],
+        links: Links,
+        tasks: Tasks,
+        entropy: Entropy,
+    ) -> None:
+        self._local = local
+        self._claims = claims
+        self._worker = worker
+        self._check_name = check_name
+        self._metadata = metadata
+        self._reached = reached
+        self._links = links
+        self._tasks = tasks
+        self._entropy = entropy
+        links.serve(Call.KEYS, self._received)
+
+    @property
+    def _orders(self) -> KeyOrders:
+        return self._metadata.image.of(KeyOrders)
+
+    @property
+    def _nodes(self) -> set[int]:
+        """The nodes that have keys."""
+        return set(map(node_of, filter(self._metadata.image.nodes.has_member, self._orders.keys)))
+
+    # -- looking ---------------------------------------------------------------------------------------------
+
+    @property
+    def running(self) -> Erasure | None:
+        return self._local.running
+
+    @property
+    def problem(self) -> str:
+        return self._local.problem
+
+    async def inventory(self) -> KeyInventory:
+        return total_inventory(await self._ask("inventory", KeyInventory), self._metadata.image)
+
+    async def rewrites(self) -> Sequence[RewriteProgress]:
+        # Look at the orders first: a node that begins after it has answered must not count as finished.
+        waiting = [
+            RewriteProgress(order.name, order.topic_id, 0, 0, False, f"node {node_of(member)} has not begun")
+            for order in self._orders.orders.values()
+            if order.operation == "reencrypt" and order.topic_id is not None
+            for member in self._orders.awaited(order, self._metadata.image.nodes)
+        ]
+        return total_progress(
+            await self._ask("rewrites", list[RewriteProgress]), waiting, self._metadata.image
+        )
+
+    async def check(self, name: str) -> None:
+        await self._check_name(name)
+        await self._claim_everywhere(name)
+
+    async def _claim_everywhere(self, name: str) -> None:
+        """A name in a keyring is each node's own. At a service it may lead all nodes to the same KEK."""
+        topics = self._metadata.image.topics.values()
+        if (
+            self._claims.has_keyring
+            or not name
+            or any(topic.configs.get(KEY_SETTING) == name for topic in topics)
+        ):
+            return
+        try:
+            away = self._nodes - (await self._ask("name", object, name)).keys()
+        except RivvenError as error:
+            if error.code is not ErrorCode.DUPLICATE_RESOURCE:
+                raise
+            raise InvalidConfig(
+                f"{KEY_SETTING}: two nodes would use the same KEK; {{node}} in a name stands for each id"
+            ) from None
+        if away:
+            raise KeyOperationRefused(
+                f"a new key name is checked at every node, and node {min(away)} is away"
+            )
+
+    # -- changing --------------------------------------------------------------------------------------------
+
+    async def rotate(self, name: str) -> Rotated:
+        await self._claim_everywhere(name)
+        found, note = await self._order(KeyOrder(self._new_id(), "rotate", name), Rotated)
+        return replace(found[0], older_keys=sum(each.older_keys for each in found), note=note)
+
+    async def rewrap(self) -> Rewrapped:
+        found, note = await self._order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
+        retirable = tuple(kek for each in found for kek in each.retirable)
+        return Rewrapped(
+            sum(each.rewrapped for each in found), sum(each.unchanged for each in found), retirable, note
+        )
+
+    async def reencrypt(self, topic: str) -> RewriteProgress:
+        topic_id = self._local.encrypted_topic(topic).topic_id
+        await self._order(KeyOrder(self._new_id(), "reencrypt", topic, topic_id), object)
+        found = (each for each in await self.rewrites() if each.topic_id == topic_id)
+        return next(found, RewriteProgress(topic, topic_id, 0, 0, True))
+
+    async def start_over(self, topic: str) -> str:
+        raise KeyOperationRefused(
+            "a cluster does not start a topic over, because its copies would differ: restore that node's"
+            " key store, or run `rivven cluster replace` for it and let it join with empty directories, or"
+            " delete the topic"
+        )
+
+    async def public_keys(self, name: str) -> Sequence[PublicKey]:
+        """Each node has its own audit trail. A certificate needs the keys of all, former members included."""
+        found = {key.key_id: key for key in await self._local.public_keys(name)}
+        for keys in self._orders.keys.values() if name == "erasure" else ():
+            for age, (key_id, pem) in enumerate(keys.public):
+                if key_id not in found or not age:
+                    found[key_id] = PublicKey(key_id, pem, not age)
+        return list(found.values())
+
+    async def rotate_signing(self, name: str) -> PublicKey:
+        if name != "erasure":
+            return await self._local.rotate_signing(name)
+        found, _ = await self._order(KeyOrder(self._new_id(), "rotate-signing", name), PublicKey)
+        return found[0]
+
+    def _new_id(self) -> str:
+        return self._entropy(16).hex()
+
+    async def _order(self, order: KeyOrder, kind: type[T]) -> tuple[list[T], str]:
+        """The results, this node's first, and a sentence about who has taken part."""
+        await self._metadata.submit(GiveOrder(order))
+        try:
+            found = await self._ask("result", kind, order.id)
+        except RivvenError as error:
+            raise RivvenError(f"{error}; the other nodes do their part regardless", error.code) from None
+        notes = [f"Done on nodes {', '.join(map(str, sorted(found)))}."]
+        notes += [
+            f"Node {node} is away, and does it when it returns."
+            for node in sorted(self._nodes - found.keys())
+        ]
+        return list(found.values()), " ".join(notes)
+
+    # -- erasing ---------------------------------------------------------------------------------------------
+
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
+        found = self._local.shredding.erasable(topic)
+        order = KeyOrder(self._new_id(), "shred", topic, found.topic_id, principal, accept_plaintext)
+        await self._metadata.submit(GiveOrder(order, validate_only=True))
+        have_keys = await self._ask("may-shred", bool, topic)
+        if not any(have_keys.values()) and not self._metadata.topic_config(found).encryption_enabled:
+            raise KeyOperationRefused(
+                f"{topic} has no keys, so nothing can be destroyed: delete it with rivven topic delete"
+            )
+        await self._metadata.submit(GiveOrder(order))
+        await self._ask("work", object)
+        return await self.certificate(order.id)
+
+    async def certificates(self) -> Sequence[CertificateEntry]:
+        problems = await self._ask("problems", dict[str, str])
+        found = {entry.id: entry for entry in await self._local.certificates() if not entry.part_of}
+        for order in self._orders.orders.values():
+            if order.operation == "shred" and order.id not in found:
+                awaited = list(map(node_of, self._orders.awaited(order, self._metadata.image.nodes)))
+                reasons = {
+                    node: problems[node].get(order.id) if node in problems else "away" for node in awaited
+                }
+                found[order.id] = CertificateEntry(
+                    order.id,
+                    order.name,
+                    PENDING if awaited else COMPLETE,
+                    timestamp(order.requested_ms),
+                    problem="; ".join(f"node {node}: {reason}" for node, reason in reasons.items() if reason),
+                )
+        return list(found.values())
+
+    async def certificate(self, certificate_id: str) -> bytes:
+        order = self._orders.orders.get(certificate_id)
+        if order is None or order.operation != "shred":
+            return await self._local.certificate(certificate_id)
+        return await asyncio.to_thread(
+            self._worker.certificate, ClusterErasure.of(order, self._metadata.image)
+        )
+
+    # -- between nodes ---------------------------------------------------------------------------------------
+
+    async def _ask(self, what: str, kind: type[T], subject: str = "") -> dict[int, T]:
+        """The answers of this node and of all others that are there. Raises the first error of any."""
+        question, own = Question(what, subject, self._metadata.index), self._metadata.node_id
+        others = sorted(self._nodes & self._metadata.image.nodes.alive - {own})
+        asked = {node: self._tasks.spawn(self._ask_node(node, question, kind), "keys") for node in others}
+        answers = {own: await self._answer_to_the_end(question)}
+        for node, task in asked.items():
+            while not task.done() and node in self._metadata.image.nodes.alive:
+                await asyncio.wait([task], timeout=POLL_SECONDS)
+            if not task.cancel() and not isinstance(task.result(), Unreachable | Unanswered):
+                answers[node] = task.result()
+        for node, answer in answers.items():
+            if isinstance(answer, RivvenError):
+                raise RivvenError(f"node {node}: {answer}", answer.code)
+        return answers
+
+    async def _ask_node(self, node: int, question: Question, kind: Any) -> Any:
+        try:
+            answer = await self._links.call(node, Call.KEYS, [msgpack.encode(question)], ANSWER_SECONDS)
+            index, result = decoded(answer, tuple[int, kind])
+            async with asyncio.timeout(ANSWER_SECONDS):
+                await self._reached(index)
+        except RivvenError as error:
+            return error
+        except TimeoutError:
+            return Unanswered()
+        return result
+
+    async def _received(self, _peer: Peer, request: memoryview) -> Buffers:
+        question = decoded(request, Question)
+        await self._reached(question.index)
+        answer = await self._answer_to_the_end(question)
+        if isinstance(answer, RivvenError):
+            raise answer
+        return [msgpack.encode((self._metadata.index, answer))]
+
+    async def _answer_to_the_end(self, question: Question) -> Any:
+        """The answer or its error. A caller that hangs up must not interrupt work on keys."""
+
+        async def answer() -> Any:
+            try:
+                return await self._answer(question.what, question.subject)
+            except RivvenError as error:
+                return error
+
+        return await asyncio.shield(self._tasks.spawn(answer(), "keys"))
+
+    async def _answer(self, what: str, subject: str) -> Any:
+        match what:
+            case "inventory":
+                return await self._local.inventory()
+            case "rewrites":
+                return self._local.progress()
+            case "may-shred":
+                return await self._local.shredding.rehearse(subject, self._claims.claim)
+            case "name":
+                await self._check_name(subject)
+                return await self._claims.claim_name(subject)
+            case "work":
+                return await self._worker.work()
+            case "result":
+                await self._worker.work()
+                waits = StorageFailed(f"this goes on in the background: {self._worker.problems.get(subject)}")
+                return self._worker.results.get(subject, waits)
+            case "problems":
+                parts = await self._local.certificates()  # This asks the provider about pending ones.
+                await self._worker.work()
+                return {part.part_of: part.problem for part in parts if part.problem} | self._worker.problems
+        raise InvalidRequest("this node does not know that question; finish the upgrade")

@@ -1,0 +1,78 @@
+"""Adds up what the nodes say about their keys. A topic whose node did not answer says so as its problem."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+from uuid import UUID
+
+from rivven.cluster.metadata.holders import Holders
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.keys.inventory import NOTHING, KeyInventory, Stored, TopicKeyUse
+from rivven.keys.operations import RewriteProgress
+
+
+def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -> KeyInventory:
+    uses: dict[UUID, dict[int, TopicKeyUse]] = {}
+    for node, inventory in answers.items():
+        for use in inventory.topics:
+            uses.setdefault(use.topic_id, {})[node] = use
+    return KeyInventory(
+        ", ".join(sorted({inventory.provider for inventory in answers.values()})),
+        tuple(kek for _, inventory in sorted(answers.items()) for kek in inventory.keks),
+        tuple(_total_use(by_node, image) for key, by_node in uses.items() if key in image.topics_by_id),
+    )
+
+
+def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> TopicKeyUse:
+    """The newest key of one node stands for the newest keys of all."""
+    uses = list(by_node.values())
+    first = next((use for use in uses if use.newest), uses[0])
+    sealed: dict[str | None, Stored] = {}
+    for use in uses:
+        for key, stored in use.sealed.items():
+            counted = first.newest if key and key == use.newest else key
+            sealed[counted] = sealed.get(counted, NOTHING) + stored
+    hosts = _hosts(first.topic_id, image)
+    problems = [f"node {node}: {use.problem}" for node, use in by_node.items() if use.problem]
+    return replace(
+        first,
+        keks={key: kek for use in uses for key, kek in use.keks.items()},
+        sealed=sealed,
+        plaintext_history=bool(image.of(Holders).by_topic[first.topic_id].plain),
+        rewriting=any(use.rewriting for use in uses),
+        problem="; ".join([*problems, *_missing(hosts, by_node)]),
+        only_sealed=all(node in by_node and by_node[node].only_sealed for node in hosts),
+    )
+
+
+def total_progress(
+    answers: Mapping[int, list[RewriteProgress]], waiting: Iterable[RewriteProgress], image: MetadataImage
+) -> list[RewriteProgress]:
+    by_topic: dict[UUID, list[RewriteProgress]] = {}
+    for progress in waiting:
+        by_topic.setdefault(progress.topic_id, []).append(progress)
+    for node, found in answers.items():
+        for progress in found:
+            problem = progress.problem and f"node {node}: {progress.problem}"
+            by_topic.setdefault(progress.topic_id, []).append(replace(progress, problem=problem))
+    totals = []
+    for topic_id in by_topic.keys() & image.topics_by_id.keys():
+        parts, missing = by_topic[topic_id], _missing(_hosts(topic_id, image), answers)
+        total = replace(
+            parts[0],
+            done_bytes=sum(part.done_bytes for part in parts),
+            left_bytes=sum(part.left_bytes for part in parts),
+            finished=not missing and all(part.finished for part in parts),
+            problem="; ".join(dict.fromkeys([*(part.problem for part in parts if part.problem), *missing])),
+        )
+        totals.append(total)
+    return totals
+
+
+def _hosts(topic_id: UUID, image: MetadataImage) -> set[int]:
+    return {node for row in image.topics_by_id[topic_id].rows for node in row.replicas}
+
+
+def _missing(hosts: set[int], answered: Collection[int]) -> list[str]:
+    return [f"node {node} is away or has no keys" for node in sorted(hosts.difference(answered))]

@@ -1,0 +1,187 @@
+"""Carries out the cluster's orders on this node's keys, and reports each part. Every step may be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import zlib
+from contextlib import suppress
+from typing import Any
+
+from rivven.audit.events import FAILURE, SUCCESS, AuditEvent
+from rivven.audit.trail import AuditTrail
+from rivven.cluster.metadata.key_orders import OPEN_ORDERS_MAX, KeyOrder, KeyOrders, OrderPart, ReportPart
+from rivven.cluster.metadata.nodes import NodeEvent
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicCreated
+from rivven.cluster.replicas import Replicas
+from rivven.errors import RivvenError
+from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.cluster.claims import KEY_SETTING, KeyClaims
+from rivven.keys.cluster.plans import ErasurePlans, part_id
+from rivven.keys.erasure_certificate import COMPLETE
+from rivven.keys.erasure_files import ErasureFiles
+from rivven.keys.erasure_signing import ErasureSigning
+from rivven.keys.key_operations import KeyOperations
+from rivven.keys.operations import KeyOperationRefused
+from rivven.keys.topic_keys import TopicKeys
+
+_log = logging.getLogger("rivven.keys")
+
+RETRY_SECONDS_MIN, LOOK_SECONDS = 1.0, 60.0
+_WAKING = KeyOrder | OrderPart | NodeEvent
+
+
+class OrderWorker:
+    """Belongs to the event loop."""
+
+    def __init__(
+        self,
+        *,
+        local: KeyOperations,
+        claims: KeyClaims,
+        plans: ErasurePlans,
+        topic_keys: TopicKeys,
+        files: ErasureFiles,
+        signing: ErasureSigning,
+        metadata: MetadataService,
+        replicas: Replicas,
+        trail: AuditTrail,
+    ) -> None:
+        self._local = local
+        self._claims = claims
+        self._plans = plans
+        self._topic_keys = topic_keys
+        self._files = files
+        self._signing = signing
+        self._metadata = metadata
+        self._replicas = replicas
+        self._trail = trail
+        self.results: dict[str, Any] = {}
+        """What the newest orders gave here, by id. A refusal is final, and is a result too."""
+        self.problems: dict[str, str] = {}
+        """Why an order waits, by id."""
+        self._archived: set[str] = set()
+        self._alone = asyncio.Lock()
+        self._changed = asyncio.Event()
+        metadata.on_commit(self._committed)
+
+    @property
+    def _orders(self) -> KeyOrders:
+        return self._metadata.image.of(KeyOrders)
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        for event in events:
+            named = isinstance(event, TopicCreated | TopicConfigsChanged) and KEY_SETTING in event.configs
+            if named or isinstance(event, _WAKING):
+                self._changed.set()
+
+    async def follow(self) -> None:
+        delay = RETRY_SECONDS_MIN
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay if self.problems else LOOK_SECONDS):
+                    await self._changed.wait()
+            self._changed.clear()
+            await self.work()
+            delay = min(2 * delay, LOOK_SECONDS) if self.problems else RETRY_SECONDS_MIN
+
+    async def work(self) -> None:
+        """Try once all that is due."""
+        async with self._alone:
+            problems, rotation = {}, ""
+            for order in self._orders.due(self._claims.member):
+                try:
+                    if order.operation == "rewrap" and rotation:
+                        raise RivvenError(f"a rotation comes first: {rotation}")
+                    await (self._erase(order) if order.operation == "shred" else self._change(order))
+                except (RivvenError, OSError) as error:
+                    problems[order.id] = str(error)
+                    rotation = str(error) if order.operation == "rotate" else rotation
+                    if str(error) != self.problems.get(order.id):
+                        _log.error("keys %s %s waits: %s", order.operation, order.name, error)
+                        self._record(order, FAILURE, str(error))
+            self.problems = problems
+            try:
+                await self._archive()
+                await self._claims.renew()
+            except RivvenError as error:
+                _log.error("this node's keys and certificates are not up to date: %s", error)
+
+    async def _change(self, order: KeyOrder) -> None:
+        if order.id not in self.results:
+            try:
+                self.results[order.id] = await self._result(order)
+                self._record(order, SUCCESS)
+            except KeyOperationRefused as error:
+                self.results[order.id] = error.with_traceback(None)
+                _log.error("keys %s %s is refused here: %s", order.operation, order.name, error)
+                self._record(order, FAILURE, str(error))
+            if len(self.results) > OPEN_ORDERS_MAX:
+                del self.results[next(iter(self.results))]
+        await self._metadata.submit(ReportPart(OrderPart(order.id, self._claims.member)))
+
+    async def _result(self, order: KeyOrder) -> Any:
+        match order.operation:
+            case "rotate":
+                return await self._local.rotate(order.name)
+            case "rewrap":
+                return await self._local.rewrap()
+            case "rotate-signing":
+                return await self._local.rotate_signing(order.name)
+        topic = self._metadata.image.topics.get(order.name)
+        if topic is not None and topic.topic_id == order.topic_id:
+            await self._replicas.ensure(topic)
+            if self._replicas.partitions_of(topic.name):
+                await self._local.reencrypt(topic.name)
+            elif self._topic_keys.newest(topic.topic_id):  # A copy that moves back must not get the old key.
+                await self._topic_keys.renew(topic.topic_id)
+                await self._topic_keys.retire(topic.topic_id, self._topic_keys.older(topic.topic_id))
+        return None
+
+    async def _erase(self, order: KeyOrder) -> None:
+        assert order.topic_id is not None
+        member = self._claims.member
+        own = part_id(order, member)
+        if await asyncio.to_thread(self._files.read_certificate, own) is None:
+            await self._replicas.sync_with(self._metadata.image, [order.topic_id])
+            await self._local.shredding.shred_part(await self._plans.plan(order), self._claims.claim)
+        entries = {entry.id: entry for entry in await asyncio.to_thread(self._files.certificates)}
+        if own not in entries:
+            raise RivvenError(f"the certificate {own} in the key store is damaged; remove it")
+        newest = entries[entries[own].completed_by or own]
+        complete = newest.state == COMPLETE
+        if complete or member not in self._orders.parts.get(order.id, {}):
+            content = await asyncio.to_thread(zlib.compress, await self._local.certificate(newest.id))
+            await self._claims.claim(())  # Its public key must be known before the part is.
+            await self._metadata.submit(ReportPart(OrderPart(order.id, member, complete, content)))
+
+    async def _archive(self) -> None:
+        """Copy finished certificates into the key store, because the metadata keeps only the newest."""
+        image, orders = self._metadata.image, self._orders
+        self._archived &= orders.orders.keys()
+        finished = [
+            ClusterErasure.of(order, image)
+            for order in orders.orders.values()
+            if order.operation == "shred"
+            and order.id not in self._archived
+            and not orders.awaited(order, image.nodes)
+        ]
+        for erasure in finished:
+            await asyncio.to_thread(self._keep, erasure)
+            self._archived.add(erasure.order.id)
+
+    def _keep(self, erasure: ClusterErasure) -> None:
+        if self._files.read_certificate(erasure.order.id) is None:
+            self._files.write_certificate(erasure.order.id, self.certificate(erasure))
+        self._files.remove_plan(erasure.order.id)
+
+    def certificate(self, erasure: ClusterErasure) -> bytes:
+        """Blocks. Raises KeyProviderError."""
+        return self._signing.signed(erasure.fields())
+
+    def _record(self, order: KeyOrder, result: str, reason: str = "") -> None:
+        details = {"operation": order.operation, "name": order.name, "order": order.id}
+        self._trail.event(
+            AuditEvent("key_change", "carry-out", "keys", result, reason=reason, details=details)
+        )

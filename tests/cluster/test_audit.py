@@ -1,0 +1,74 @@
+"""The audit trails of several nodes."""
+
+import shutil
+
+import pytest
+
+from rivven.config.audit import AUDIT_TOPIC
+from tests.conformance.client import read_all
+from tests.conformance.keys_commands import KeysCommand
+from tests.shipped import trail
+from tests.shipped.cluster import ShippedCluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+REQUIRED_TOPIC = {"audit": {"output": [{"type": "file"}, {"type": "topic", "required": True}]}}
+
+
+def in_topic(cluster, key):
+    found = []
+    with cluster.client(cluster.leader(AUDIT_TOPIC)) as client:
+        while records := read_all(client.fetch(AUDIT_TOPIC, len(found)).records):
+            found += records
+    return {record.value for record in found if record.key == b"%d" % key}
+
+
+def assert_delivered(cluster, *keys):
+    for key in keys:
+        lines = set(trail.log_of(cluster[key]).read_bytes().split(b"\n")[:-1])
+        cluster.until(lambda key=key, lines=lines: lines <= in_topic(cluster, key), f"the lines of {key}")
+
+
+def actions(node):
+    return [event["action"] for event in trail.events(node)]
+
+
+def test_every_nodes_lines_reach_a_required_topic_through_a_failover(tmp_path):
+    with ShippedCluster(tmp_path, extra=REQUIRED_TOPIC) as cluster:
+        assert_delivered(cluster, 1, 2, 3)
+        leader = cluster.leader(AUDIT_TOPIC)
+        cluster[leader].kill()
+        survivors = cluster.running
+        assert_delivered(cluster, *survivors)
+        cluster.create_topic()
+        cluster.start()
+        cluster.wait_whole()
+        assert cluster[survivors[0]].stop() == 0
+        assert_delivered(cluster, *survivors)
+        assert "stop" in actions(cluster[survivors[0]])
+
+
+@pytest.mark.nightly
+def test_all_nodes_stop_and_start_and_name_what_the_topic_missed(tmp_path):
+    with ShippedCluster(tmp_path, extra=REQUIRED_TOPIC) as cluster:
+        assert_delivered(cluster, 3)
+        assert [node.stop() for node in cluster.nodes.values()] == [0, 0, 0]
+        cluster.start()
+        cluster.wait_whole()
+        cluster.until(lambda: "sink_gap" in actions(cluster[3]))
+        cluster.create_topic()
+
+
+def test_a_cut_trail_is_reported_and_a_replaced_node_is_not(tmp_path):
+    with ShippedCluster(tmp_path, 2) as cluster:
+        cluster[1].restart()
+        cluster.wait_whole()
+        cluster[2].stop()
+        assert "truncated" not in actions(cluster[1]) + actions(cluster[2])
+        shutil.rmtree(cluster[2].data / "audit")
+        cluster.start()
+        cluster[2].stop()
+        assert "truncated" in actions(cluster[2])
+        assert KeysCommand(cluster[1]).run("cluster", "replace", 2, "--yes").returncode == 0
+        cluster.add(2).start().stop()
+        assert "truncated" not in actions(cluster[2])

@@ -1,0 +1,166 @@
+"""Tokens, decoys, revocations and lost passwords with several nodes."""
+
+import json
+import signal
+
+import pytest
+
+from rivven.core.failures import ExitCode
+from rivven.peers.secret import new_secret
+from rivven.types import Operation, ResourceType
+from tests.conformance.client import fresh
+from tests.conformance.keys_commands import KeysCommand
+from tests.conformance.test_users import challenge, scram_hash
+from tests.conformance.web import web_of
+from tests.shipped import trail
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.connection import Account
+from tests.shipped.on_disk import holding
+
+pytestmark = pytest.mark.cluster
+
+
+def issue(node, **fields):
+    answer = web_of(node).post("/v1/tokens", {"name": "test", **fields})
+    assert answer.status == 201, answer.text
+    return answer.json
+
+
+def admits(node, token):
+    return web_of(node).with_token(token["token"]).get("/v1/whoami").status == 200
+
+
+def assert_admitted(cluster, *tokens):
+    for node in map(cluster.nodes.get, cluster.running):
+        cluster.until(lambda node=node: all(admits(node, token) for token in tokens), "tokens that work")
+
+
+def decoys(cluster):
+    return {challenge(cluster[key], "nobody") for key in cluster.running}
+
+
+def reset(node):
+    return execute(
+        [RIVVEN, "server", "reset-password", "--config", node.config_path, "--user", "admin", "-o", "json"]
+    )
+
+
+def test_tokens_decoys_and_revocations_are_the_same_on_all_nodes(tmp_path):
+    cluster = ShippedCluster(tmp_path, 2)
+    cluster[1].change(cluster=None)
+    with cluster[1] as alone:
+        old, decoy = issue(alone), challenge(alone, "nobody")
+    cluster.change(1)
+    with cluster:
+        assert admits(cluster[2], old)
+        assert decoys(cluster) == {decoy}
+        key = (alone.data / "token-hash.key").read_bytes()
+        assert holding(alone.data, key) == ["token-hash.key"]
+        for name in ("token-hash", "token-hash", "token-hash", "scram-decoy"):
+            assert web_of(cluster[2]).post(f"/v1/keys/secrets/{name}/rotate", {}).status == 201
+        assert_admitted(cluster, old, issue(cluster[2]))
+        [renewed] = decoys(cluster)
+        assert renewed != decoy
+
+        with cluster.client(2) as admin:
+            user = admin.create_user()
+        with cluster.client(2, user) as session:
+            assert web_of(alone).ask("DELETE", f"/v1/users/{user.user}").status < 300
+            assert session.is_closed()
+
+
+@pytest.mark.slow
+def test_tokens_outlive_every_change_of_the_cluster_secret(tmp_path):
+    def secret(name):
+        (tmp_path / name).write_text(new_secret())
+        return f"file:{tmp_path / name}"
+
+    with ShippedCluster(tmp_path, 2) as cluster:
+        KeysCommand(cluster[2])("rotate", "--secret", "token-hash")
+        token, old, new = issue(cluster[2]), cluster.sections[1]["secret"], secret("new")
+        for used, accepted in [(old, new), (new, old), (new, None)]:
+            for key in (1, 2):
+                cluster.change(key, secret=used, accepted_secret=accepted)
+                cluster[key].kill()
+                if key == 2:  # So that only the seal can bring the key back.
+                    (cluster[2].data / "token-hash.key").unlink()
+                cluster.start(key)
+            assert_admitted(cluster, token)
+        unrelated = secret("unrelated")
+        for key in (2, 1):
+            cluster[key].stop()
+            cluster.change(key, secret=unrelated)
+        cluster.add(3, secret=unrelated)
+        cluster.start()
+        assert_admitted(cluster, token)
+
+
+@pytest.mark.slow
+def test_tokens_are_revoked_when_the_last_users_file_loses_their_owner(tmp_path):
+    def write(key, *names):
+        users = {name: {"password_hash": scram_hash("Pass-word 42!")} for name in names}
+        (tmp_path / "next").write_text(json.dumps({"users": users}))
+        return {"auth": {"users_file": str((tmp_path / "next").rename(tmp_path / f"users-{key}"))}}
+
+    def state(token):
+        return web_of(cluster[1]).get(f"/v1/tokens/{token['info']['id']}").json["state"]
+
+    files = {1: write(1, "fred"), 2: write(2, "fred", "anna")}
+    with ShippedCluster(tmp_path, 2, extra=files.get) as cluster:
+        fred, anna = (issue(cluster[2], owner=f"User:{name}") for name in ("fred", "anna"))
+        write(2)
+        cluster.until(lambda: state(anna) == "revoked")
+        assert admits(cluster[1], fred)
+        assert not admits(cluster[2], fred)
+        cluster[1].kill()
+        write(1)
+        cluster.start()
+        cluster.until(lambda: state(fred) == "revoked")
+
+
+@pytest.mark.nightly
+def test_a_deletion_that_arrives_in_a_snapshot_ends_sessions(tmp_path):
+    with ShippedCluster(tmp_path, 2) as cluster:
+        with cluster.client(2) as admin:
+            user = admin.create_user()
+        with cluster.client(2, user) as session, cluster.client(1) as admin, cluster.client(2) as other:
+            cluster[2].signal(signal.SIGSTOP)
+            cluster.until(lambda: len(cluster.metadata(1).brokers) == 1)
+            for _ in range(300):  # More than Raft sends without an answer.
+                admin.allow(fresh(), Operation.READ, ResourceType.TOPIC, "orders")
+            assert web_of(cluster[1]).ask("DELETE", f"/v1/users/{user.user}").status < 300
+            cluster.add(3, join=cluster.sections[2]["join"]).start()  # The leader makes a snapshot for it.
+            cluster[2].signal(signal.SIGCONT)
+            assert session.is_closed(60)
+            assert other.metadata().brokers, "the session of an unchanged user goes on"
+
+
+@pytest.mark.slow
+def test_a_lost_password_is_reset_on_one_stopped_node(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
+        node = cluster[3]
+        assert reset(node).returncode == ExitCode.DATA_DIRECTORY
+        node.stop()
+        with cluster.client(1) as session:
+            done = reset(node)
+            assert done.returncode == 0, done.stderr
+            assert session.is_closed()
+        for each in cluster.nodes.values():
+            each.admin = Account("admin", json.loads(done.stdout)["password"])
+        cluster.start()
+        cluster.wait_whole()
+        recorded = [event["result"] for event in trail.events(node) if event["action"] == "reset-password"]
+        assert recorded == ["intent", "success"]
+
+
+@pytest.mark.nightly
+def test_no_password_is_reset_without_a_majority(tmp_path):
+    with ShippedCluster(tmp_path, 2) as cluster:
+        cluster[2].stop()
+        cluster[1].stop()
+        done = reset(cluster[2])
+        assert (done.returncode, done.stdout) == (ExitCode.CLUSTER, "")
+        assert "most voters cannot be reached" in done.stderr
+        cluster.start()
+        cluster.wait_whole()

@@ -1,0 +1,115 @@
+"""Who ever held a topic, who is asked to erase it, and what survives a snapshot."""
+
+from uuid import uuid4
+
+import pytest
+from msgspec.structs import replace
+
+from rivven.cluster.metadata import key_orders, records
+from rivven.cluster.metadata.holders import Holders
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.key_orders import (
+    ClaimKeys,
+    GiveOrder,
+    KeyOrder,
+    KeyOrders,
+    MemberKeys,
+    OrderPart,
+    ReportPart,
+)
+from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, NodeRemoved, member_of
+from rivven.cluster.metadata.rows import Row
+from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret
+from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
+from rivven.errors import RivvenError
+from rivven.keys.cluster.certificate import ClusterErasure
+
+ONE, TWO, THREE = (member_of(node, node) for node in (1, 2, 3))
+
+
+class World:
+    """Three nodes that encrypt. The image is rebuilt from its stored snapshot after every change."""
+
+    def __init__(self):
+        self.image = MetadataImage()
+        for node, member in enumerate((ONE, TWO, THREE), 1):
+            self.apply(NodeChanged(Node(node, member, "key", "a:1", epoch=1, defaults={ENCRYPTED: "true"})))
+            self.ask(ClaimKeys(MemberKeys(member, (f"kek-{node}",), (("id", "pem"),))))
+
+    def apply(self, *events):
+        for event in events:
+            self.image.apply(records.decode(records.encode(event)))
+        old, self.image = self.image, MetadataImage()
+        for event in old.events():
+            self.image.apply(records.decode(records.encode(event)))
+
+    def ask(self, command, family=KeyOrders):
+        events, reply = self.image.of(family).decide(command, self.image, 7)
+        self.apply(*events)
+        return reply
+
+    def topic(self, *places):
+        topic_id = uuid4()
+        placed = (Placed(topic_id, ((0, Row((node,), (node,), node)),)) for node in places)
+        self.apply(TopicCreated("orders", topic_id, 1, {}, False), *placed)
+        return topic_id
+
+    def shred(self, topic_id, **fields):
+        return self.ask(GiveOrder(KeyOrder(uuid4().hex, "shred", "orders", topic_id, **fields)))
+
+
+def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left():
+    world = World()
+    topic_id, successor = world.topic(1, 2, 3), member_of(3, 9)
+    world.apply(NodeRemoved(2), NodeChanged(replace(world.image.nodes.known(3), member=successor, epoch=0)))
+    order = world.shred(topic_id)
+    assert not world.image.topics
+    assert not world.image.of(Holders).by_topic
+    assert ClusterErasure.of(order, world.image)[2:] == ([], [1, 3], [2, 3])
+    world.ask(ReportPart(OrderPart(order.id, ONE, False, b"pending")))
+    world.ask(ReportPart(OrderPart(order.id, successor, True, b"done")))
+    world.ask(ReportPart(OrderPart(order.id, successor, False, b"late")))
+    assert ClusterErasure.of(order, world.image)[2:] == ([b"pending", b"done"], [1], [2, 3])
+
+
+def test_a_plain_copy_is_remembered_after_it_has_moved():
+    world = World()
+    topic_id = world.topic(1)
+    world.apply(TopicConfigsChanged(topic_id, {ENCRYPTED: "false"}), TopicConfigsChanged(topic_id, {}))
+    world.apply(Placed(topic_id, ((0, Row((2,), (2,), 2)),)))
+    with pytest.raises(RivvenError, match="unencrypted on node 1"):
+        world.shred(topic_id)
+    order = world.shred(topic_id, accept_plaintext=True)
+    assert (order.members, order.plain) == ((ONE, TWO), (ONE,))
+
+
+def test_a_kek_belongs_to_its_node_until_that_is_removed():
+    world, claim = World(), ClaimKeys(MemberKeys(ONE, ("kek-2",)))
+    world.ask(ClaimKeys(MemberKeys(member_of(2, 9), ("kek-2",))))
+    with pytest.raises(RivvenError, match="nodes 2 and 1 name the same KEK"):
+        world.ask(claim)
+    world.apply(NodeRemoved(2))
+    world.ask(claim)
+
+
+def test_only_finished_orders_are_dropped_and_open_ones_are_limited(monkeypatch):
+    monkeypatch.setattr(key_orders, "FINISHED_BYTES_MAX", 3)
+    monkeypatch.setattr(key_orders, "OPEN_ORDERS_MAX", 2)
+    world = World()
+    waiting = world.shred(world.topic(2))
+    for _ in range(3):
+        finished = world.shred(world.topic(1))
+        world.ask(ReportPart(OrderPart(finished.id, ONE, True, b"done")))
+    last = world.ask(GiveOrder(KeyOrder(uuid4().hex, "rewrap")))
+    assert list(world.image.of(KeyOrders).orders.values()) == [waiting, finished, last]
+    with pytest.raises(RivvenError, match="unfinished"):
+        world.shred(world.topic(1))
+
+
+def test_of_two_rotations_of_a_shared_secret_at_once_the_second_is_refused():
+    world, new = World(), SharedSecret("token-hash", "new", {"id": b"\xff"})
+    world.apply(replace(new, digest="old"))
+    world.ask(ShareSecret(new.name, new, "old"), SharedSecrets)
+    with pytest.raises(RivvenError, match="just rotated"):
+        world.ask(ShareSecret(new.name, replace(new, digest="other"), "old"), SharedSecrets)
+    assert world.image.of(SharedSecrets).by_name == {new.name: new}
