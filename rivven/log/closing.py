@@ -28,9 +28,12 @@ Saved = list[tuple[str, bytes]]
 
 
 async def close_cleanly(
-    context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str
+    context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str, *, recovered: bool
 ) -> None:
-    """Make everything durable, and write the clean mark only if everything could be saved."""
+    """Make everything durable, and write the clean mark only if everything could be saved.
+
+    `recovered` is false while a log still waits for its recovery after a crash.
+    """
     for log in logs:
         try:
             if log.loaded is not None and log.online:
@@ -39,7 +42,7 @@ async def close_cleanly(
             _log.error("%r could not be flushed: %s", log, error)
     with suppress(DiskFull):
         await context.epoch_saver.flush()
-    clean = (
+    clean = recovered and (
         all(log.online and log.epochs_to_save() is None for log in logs) and context.committer.failure is None
     )
     contents: Saved = []

@@ -426,7 +426,10 @@ class LogDirectory:
         await self._context.settled()
         try:
             if clean and self.online:
-                await closing.close_cleanly(self._context, self._keeper, self._logs.values(), self.path)
+                recovered = self.was_clean or all(key in self._logs for key in _keys_of(self._present))
+                await closing.close_cleanly(
+                    self._context, self._keeper, self._logs.values(), self.path, recovered=recovered
+                )
             elif self.committer.running:
                 await self._context.committer.round_end()
         finally:

@@ -22,6 +22,7 @@ from rivven.log.identity import (
 )
 from rivven.log.reading import ReadResult
 from rivven.log.retention import delete_expired, delete_records_before
+from rivven.log.threads import LoopThreads
 from rivven.log.verify import verify
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.threads import StepThreads
@@ -354,3 +355,24 @@ def test_a_saved_recovery_point_is_the_one_in_the_file() -> None:
         assert entry is not None
         assert b.log.durable_end == 2
         assert b.log.usable().saved_recovery_point == entry.recovery_point == 1
+
+
+async def test_a_stop_before_the_recovery_is_not_clean() -> None:
+    """An offline tool, or a start that fails early, closes the directory without opening its partitions."""
+    files, threads = CrashFiles(), LoopThreads(asyncio.get_running_loop())
+
+    def crash_with_a_record() -> None:
+        with broker(files=files) as b:
+            b.commit(batch_of(b"in the checkpoint"))
+            b.stop()
+        with broker(files=files) as b:
+            b.commit(batch_of(b"x"))
+        files.restart()
+
+    def start() -> tuple[int, bool]:
+        with broker(files=files) as b:
+            return b.log.log_end_offset, b.directory.was_clean
+
+    await asyncio.to_thread(crash_with_a_record)
+    await LogDirectory.open(ROOT, files, threads, ManualClock(), node_id=1).close()
+    assert await asyncio.to_thread(start) == (2, False)
