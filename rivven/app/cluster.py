@@ -23,10 +23,10 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.greeting import Greeter, failure_of, raise_if_final
-from rivven.cluster.membership.member_file import MemberFile, MemberState
+from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
 from rivven.cluster.membership.metadata_log import MetadataLog
-from rivven.cluster.membership.roster import NodeList, NodeRoster, Standing
-from rivven.cluster.membership.service import NodeMembership
+from rivven.cluster.membership.roster import NodeRoster, Standing
+from rivven.cluster.membership.service import NodeMembership, storage_failure
 from rivven.cluster.metadata.audit_heads import KeepAuditHead
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
@@ -141,6 +141,7 @@ class Cluster:
         storage, config, join = self._storage, self._config, self._settings.join
         assert storage.directory is not None
         file = self._file = MemberFile(storage.directory)
+        self._roster.proof_key = storage.directory.identity.directory_id.bytes
         if not storage.is_member:
             has_own = storage.files.exists(f"{config.data_dir}/{METADATA_JOURNAL}")
             if not join or (has_own and join[0] == self.links.address):
@@ -164,6 +165,7 @@ class Cluster:
     async def _take_place(self, file: MemberFile) -> MetadataLog:
         """Read the metadata log of this member, or begin an empty one as a new member."""
         roster, greeter = self._roster, self._greeter
+        roster.learn(file.state.nodes or NodeList())
         if file.state.member:
             log = await self._read_log(file)
             standing = await greeter.ask_standing()
@@ -173,7 +175,7 @@ class Cluster:
             # A replaced node keeps its partitions. They are compared with the leader's, as any follower's.
             file.state.outdated = True
             if standing is Standing.REPLACED:
-                file.state = MemberState(clean=False)
+                file.state = MemberState(clean=False, seen=file.state.seen, nodes=roster.newest)
             await file.save()
             if file.state.member:
                 raise failure_of(standing, self._config.node.id)
@@ -182,7 +184,7 @@ class Cluster:
         self._listen()
         file.state.member = roster.state.member or await greeter.enrol()
         roster.use(file.state)
-        greeter.rewound = False
+        file.state.nodes = roster.newest
         self._storage.remove_quorum_journal()
         await file.save()
         return await self._read_log(file)
@@ -214,12 +216,8 @@ class Cluster:
         self._failed(self._storage_failure(reason))
 
     def _storage_failure(self, reason: str) -> StartFailed:
-        return StartFailed(
-            f"this node's copy of the metadata cannot be used: {reason}",
-            f"mend the disk; or run `rivven cluster replace {self._config.node.id}` and join with an empty"
-            " data directory",
-            ExitCode.STORAGE,
-        )
+        reason = f"this node's copy of the metadata cannot be used: {reason}"
+        return storage_failure(reason, self._config.node.id)
 
     async def claim_keys(self, metadata: MetadataService, replicas: Replicas) -> NodeKeys | None:
         """Compare this node's encryption with the others', before it stores anything of a topic."""

@@ -125,14 +125,15 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
         try:
             if not (storage.is_member and file.state.member and storage.has_quorum_journal):
                 raise StorageFailed(f"{config.data_dir} is not the data directory of a member")
+            # The trial comes first, so that a node which cannot be recovered stays as it is.
+            recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=True)
             if not dry_run:
                 file.state.outdated = True  # A node that is only half recovered must not start.
                 file.state.clean &= storage.directory.was_clean
                 await file.save()
                 await member.recover(storage.quorum_journal(), file.state.member)
-            recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run)
-            if not dry_run:
-                file.state.outdated = False
+                recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=False)
+                file.state.outdated, file.state.nodes = False, None
                 file.state.counter += 1 << 32  # Nodes that return may know a later state of this directory.
                 await file.save()
             return recovery
@@ -151,6 +152,9 @@ async def _run_alone(
     await alone.start()
     try:
         index = alone.status().last_index
+        own = runner.committed.image.nodes.by_id.get(node_id)
+        if own is None or own.member != member_id:
+            raise StorageFailed("this node has never received the metadata, or was replaced or removed")
         if not dry_run:
             async with asyncio.timeout(60):
                 while not runner.leads:

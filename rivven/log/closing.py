@@ -28,7 +28,12 @@ Saved = list[tuple[str, bytes]]
 
 
 async def close_cleanly(
-    context: LogContext, keeper: CheckpointKeeper, logs: Collection[PartitionLog], path: str, *, recovered: bool
+    context: LogContext,
+    keeper: CheckpointKeeper,
+    logs: Collection[PartitionLog],
+    path: str,
+    *,
+    recovered: bool,
 ) -> None:
     """Make everything durable, and write the clean mark only if everything could be saved.
 

@@ -149,6 +149,10 @@ class Member:
         """The leader's member id, or 0 if none is known."""
         return self._node.leader if self._running else 0
 
+    @property
+    def term(self) -> int:
+        return self._node.term
+
     def status(self) -> Status:
         node = self._node
         voters, learners = node.members()

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 
 from msgspec import Struct, msgpack
 
 from rivven.cluster.links import Buffers, Incompatible, Links, Peer, decoded
-from rivven.cluster.membership.roster import NodeList, NodeRoster, Standing, hello_of
-from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
+from rivven.cluster.membership.member_file import NodeList, Seen
+from rivven.cluster.membership.roster import NodeRoster, Standing, hello_of
+from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.config.values import parse_address
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -34,21 +35,25 @@ _HINTS = {
 }
 """The refusals that asking again cannot cure."""
 
+_VERDICTS = (Standing.MEMBER, Standing.OUTDATED, Standing.REPLACED, Standing.REMOVED)
+"""A later one counts for more."""
+
 
 class Greeting(Struct, frozen=True):
-    """`seen` is a member id of the greeted node, and the highest counter that the caller knows of it."""
+    """`seen` is the highest counter that the caller knows of the greeted node, by member id."""
 
     levels: tuple[int, int]
     outdated: bool = False
-    seen: tuple[int, int] = (0, 0)
+    seen: dict[int, Seen] = {}
     encrypts: bool = False
 
 
 class Welcome(Struct, frozen=True):
-    """Only a member is told the nodes."""
+    """Only a member is told the nodes, and the addresses that they have not registered yet."""
 
     standing: Standing
     nodes: NodeList | None = None
+    moved: dict[int, str] = {}
 
 
 def raise_if_final(error: RivvenError, node_id: int) -> None:
@@ -90,14 +95,16 @@ class Greeter:
         self._join = join
         self._approve = approve
         self._encrypts = encrypts
-        self.rewound = False
-        """Whether another node knows a higher counter of this member than its file has."""
+        self._moved: dict[int, str] = {}
+        self.verdict = Standing.MEMBER
+        """The worst that this member has learnt about itself."""
         self.problems: dict[str, RivvenError] = {}
         """Why the last greeting failed, by address."""
 
     def _addresses(self) -> list[str]:
         known = [self._roster.address_of(node) for node in self._roster.newest.nodes if node != self._node_id]
-        return [at for at in dict.fromkeys([*self._join, *known]) if at and at != self._links.address]
+        addresses = dict.fromkeys([*self._join, *known, *self._moved.values()])
+        return [at for at in addresses if at and at != self._links.address]
 
     async def _greet(self, address: str, greeting: Greeting, seconds: float) -> tuple[Peer, Welcome] | None:
         try:
@@ -124,6 +131,7 @@ class Greeter:
                 elif (nodes := answer[1].nodes) is not None:
                     self._roster.cluster_id = answer[0].cluster_id
                     self._roster.learn(nodes)
+                    self.verdict = Standing.MEMBER
                     return nodes.nodes[self._node_id].member
                 else:
                     line = (
@@ -148,34 +156,43 @@ class Greeter:
 
     async def ask_standing(self) -> Standing:
         """Greet all other nodes. This node counts as a member unless one that it trusts says otherwise."""
-        roster = self._roster
-        greeting = Greeting(LEVELS, roster.state.outdated)
-        answers = await asyncio.gather(
-            *[self._greet(at, greeting, ANSWER_SECONDS) for at in self._addresses()]
-        )
-        standings = {Standing.OUTDATED if roster.state.outdated or self.rewound else Standing.MEMBER}
-        for peer, welcome in filter(None, answers):
-            # A replaced node may have kept its key, and the key is what deserves the trust.
-            known = roster.newest.nodes
-            node = known.get(peer.node_id)
-            pinned = (
-                node is not None
-                and 0 < node.member < hello_of(peer).member
-                and node.fingerprint == peer.fingerprint
-            )
-            if not known or pinned or roster.standing(peer) is Standing.MEMBER:
-                standings.add(welcome.standing)
-                roster.learn(welcome.nodes or NodeList())
+        if self._roster.state.outdated:
+            self._judge(Standing.OUTDATED)
+        await asyncio.gather(*map(self._compare, self._addresses()))
         self._links.recheck()
-        order = (Standing.REMOVED, Standing.REPLACED, Standing.OUTDATED, Standing.MEMBER)
-        return next(standing for standing in order if standing in standings)
+        return self.verdict
 
-    async def remind(self, node: Node) -> None:
-        """Tell a silent member its counter. A backup from when it was alone knows nobody to ask."""
-        if (seen := self._roster.state.seen.get(node.member)) is not None:
-            await self._greet(
-                node.address, Greeting(LEVELS, seen=(node.member, seen.counter)), ANSWER_SECONDS
-            )
+    async def remind(self, silent: Iterable[int]) -> None:
+        """Greet members that may see no reason to ask: a backup, or a node that was recovered alone."""
+        roster = self._roster
+        due, roster.suspects = roster.suspects.union(silent) - {self._node_id}, set()
+        await asyncio.gather(*map(self._compare, filter(None, map(roster.address_of, due))))
+
+    async def _compare(self, address: str) -> None:
+        """Tell a node its counter, and hear what it knows of this one."""
+        roster = self._roster
+        seen = {
+            member: seen
+            for member, seen in roster.state.seen.items()
+            if roster.address_of(node_of(member)) == address
+        }
+        answer = await self._greet(address, Greeting(LEVELS, roster.state.outdated, seen), ANSWER_SECONDS)
+        if answer is None:
+            return
+        peer, welcome = answer
+        # A replaced node may have kept its key, and the key is what deserves the trust.
+        node = roster.newest.nodes.get(peer.node_id)
+        renewed = node and 0 < node.member < hello_of(peer).member and node.fingerprint == peer.fingerprint
+        if not renewed and (standing := roster.standing(peer)) is not Standing.MEMBER:
+            self.problems[address] = InvalidRequest(f"node {peer.node_id} at {address} is {standing.value}")
+            return
+        self._judge(welcome.standing)
+        roster.learn(welcome.nodes or NodeList())
+        self._moved |= welcome.moved
+
+    def _judge(self, standing: Standing) -> None:
+        if standing in _VERDICTS:
+            self.verdict = max(self.verdict, standing, key=_VERDICTS.index)
 
     async def answer(
         self, submit: Callable[[Any], Awaitable[Any]], peer: Peer, request: memoryview
@@ -183,12 +200,8 @@ class Greeter:
         roster, hello, greeting = self._roster, hello_of(peer), decoded(request, Greeting)
         if hello.member:
             standing = roster.standing(peer, outdated=greeting.outdated)
-            member, counter = greeting.seen
-            alone = len(roster.newest.nodes) == 1
-            if member == roster.state.member and (
-                standing is Standing.MEMBER or (alone and standing is Standing.UNKNOWN)
-            ):
-                self.rewound |= counter > roster.state.counter
+            if (seen := greeting.seen.get(roster.state.member)) and roster.is_behind(seen):
+                self._judge(Standing.OUTDATED)
         else:
             _check_address(hello.address)
             enrolment = EnrolNode(
@@ -201,9 +214,15 @@ class Greeter:
             )
             node = roster.newest.nodes.get(peer.node_id)
             if not self._approve or node is None or node.member or node.fingerprint != peer.fingerprint:
-                node = await submit(enrolment)
-            standing = Standing.MEMBER if node is not None and node.member else Standing.WAITING
-        return [msgpack.encode(Welcome(standing, roster.newest if standing is Standing.MEMBER else None))]
+                await submit(enrolment)
+            node = roster.newest.nodes.get(peer.node_id)  # It may have lost its place again meanwhile.
+            admitted = node and node.member and node.fingerprint == peer.fingerprint
+            standing = Standing.MEMBER if admitted else Standing.WAITING
+        if standing is not Standing.MEMBER:
+            return [msgpack.encode(Welcome(standing))]
+        nodes = roster.newest.nodes.items()
+        moved = {key: at for key, node in nodes if (at := roster.address_of(key)) and at != node.address}
+        return [msgpack.encode(Welcome(standing, roster.newest, moved))]
 
 
 def _check_address(address: str) -> None:

@@ -6,6 +6,7 @@ leader fences it. All times are monotonic, so a wrong clock changes nothing here
 
 from __future__ import annotations
 
+import asyncio
 import math
 
 from msgspec import Struct, msgpack
@@ -31,6 +32,9 @@ class Heartbeat(Struct, frozen=True):
     applied: int
     now_ms: int
     secret_ids: tuple[str, ...]
+    proof: str = ""
+    leaving: bool = False
+    """Asks to be fenced. It is for a node that stops, and cannot submit that command."""
 
 
 class Answer(Struct, frozen=True):
@@ -38,6 +42,7 @@ class Answer(Struct, frozen=True):
 
     counter: int
     confirmed: bool
+    term: int = 0
 
 
 class Heard(Struct):
@@ -70,24 +75,26 @@ class Heartbeats:
         self.lease_end = -math.inf
         self.highest_counter = 0
         """The highest counter of this member that any voter knows."""
-        self._answered: dict[int, float] = {}
-        self._confirmed = -math.inf
+        self._answered: dict[int, tuple[float, int]] = {}
+        """When the last heartbeat that each node answered was sent, and that node's term."""
+        self._confirmed = (-math.inf, 0)
         links.serve(Call.HEARTBEAT, self._received)
 
-    def send(self, epoch: int, counter: int) -> None:
+    def send(self, epoch: int, counter: int, *, leaving: bool = False) -> list[asyncio.Task[None]]:
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
+        applied, proof = self._log.applied_index, self._roster.proof(counter)
         heartbeat = Heartbeat(
-            epoch, counter, self._log.applied_index, self._clock.now_ms(), self._links.secret_ids
+            epoch, counter, applied, self._clock.now_ms(), self._links.secret_ids, proof, leaving
         )
         # Somebody must remember the counter of a lone voter too.
-        for node in voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters:
-            self._tasks.spawn(self._send_to(node, heartbeat, voters), "heartbeat")
+        nodes = voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters
+        return [self._tasks.spawn(self._send_to(node, heartbeat, voters), "heartbeat") for node in nodes]
 
     async def _send_to(self, node: int, heartbeat: Heartbeat, voters: set[int]) -> None:
         sent = self._clock.monotonic()
         if node == self._node_id:
-            answer = Answer(0, self._note(node, heartbeat))
+            answer = Answer(0, self._note(node, heartbeat), self._log.member.term)
         else:
             try:
                 request = [msgpack.encode(heartbeat)]
@@ -97,11 +104,17 @@ class Heartbeats:
             except RivvenError:
                 return
         self.highest_counter = max(self.highest_counter, answer.counter)
-        self._answered[node] = sent
+        self._answered[node] = sent, answer.term
         if answer.confirmed:
-            self._confirmed = sent
-        times = sorted((self._answered.get(voter, -math.inf) for voter in voters), reverse=True)
-        self.lease_end = max(self.lease_end, min(self._confirmed, times[len(times) // 2]) + LEASE_SECONDS)
+            self._confirmed = sent, answer.term
+        # A voter in a later term may follow another leader, of which the one that confirmed knows nothing.
+        confirmed, term = self._confirmed
+        times = [
+            at for voter, (at, its_term) in self._answered.items() if voter in voters and its_term <= term
+        ]
+        if 2 * len(times) > len(voters):
+            majority = sorted(times, reverse=True)[len(voters) // 2]
+            self.lease_end = max(self.lease_end, min(confirmed, majority) + LEASE_SECONDS)
 
     async def _received(self, peer: Peer, request: memoryview) -> Buffers:
         heartbeat, hello, seen = decoded(request, Heartbeat), hello_of(peer), self._roster.state.seen
@@ -110,8 +123,9 @@ class Heartbeats:
             raise InvalidRequest(refusal)
         self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
-            seen[hello.member] = Seen(hello.process, heartbeat.counter)
-        return [msgpack.encode(Answer(seen[hello.member].counter, self._note(peer.node_id, heartbeat)))]
+            seen[hello.member] = Seen(hello.process, heartbeat.counter, heartbeat.proof)
+        confirmed = self._note(peer.node_id, heartbeat)
+        return [msgpack.encode(Answer(seen[hello.member].counter, confirmed, self._log.member.term))]
 
     def _note(self, node_id: int, heartbeat: Heartbeat) -> bool:
         node = self._log.committed.image.nodes.by_id.get(node_id)

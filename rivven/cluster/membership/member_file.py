@@ -7,11 +7,13 @@ forgotten votes and records that it acknowledged, so it must not take part.
 
 from __future__ import annotations
 
+import errno
 from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct, json
 
+from rivven.cluster.metadata.nodes import Node
 from rivven.log import framed_file
 from rivven.log.directory import LogDirectory
 from rivven.log.threads import on_worker
@@ -25,6 +27,16 @@ class Seen(NamedTuple):
 
     process: str
     counter: int
+    proof: str = ""
+    """Only that member can make this, so it believes whoever shows it."""
+
+
+class NodeList(Struct, frozen=True):
+    """The nodes at one index of the metadata log. `counter` is that of `Nodes`."""
+
+    counter: int = 0
+    index: int = 0
+    nodes: dict[int, Node] = {}
 
 
 class MemberState(Struct):
@@ -37,6 +49,8 @@ class MemberState(Struct):
     outdated: bool = False
     """Stays set once another node has said so, because that node may be down at the next start."""
     seen: dict[int, Seen] = {}
+    nodes: NodeList | None = None
+    """Whom a new member trusts and asks, until its own log says so."""
 
 
 class MemberFile:
@@ -48,13 +62,28 @@ class MemberFile:
         found = framed_file.read(directory.files, self._path, _MAGIC, _VERSION)
         self.state = MemberState() if found is None else json.decode(found[1], type=MemberState)
         self.durable_counter = self.state.counter
+        self.saving = False
+        self._failure: str | None = None
         self._worker = directory.threads.worker("member")  # Commit rounds must not wait for this file.
+
+    @property
+    def failure(self) -> str | None:
+        """Why the disk counts as dead. A full one does not."""
+        return self._directory.failure or self._failure
 
     async def save(self) -> None:
         """Raises OSError."""
         counter, content = self.state.counter, framed_file.encode(_MAGIC, _VERSION, json.encode(self.state))
         write = partial(framed_file.replace, self._directory.files, self._path, content)
-        await on_worker(self._directory.threads, self._worker, write)
+        self.saving = True
+        try:
+            await on_worker(self._directory.threads, self._worker, write)
+        except OSError as error:
+            if error.errno in (errno.EIO, errno.EROFS):
+                self._failure = str(error)
+            raise
+        finally:
+            self.saving = False
         self.durable_counter = counter
 
     def close(self) -> None:

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import node_of
-from rivven.cluster.metadata.placement import RemoveNode
+from rivven.cluster.metadata.placement import RemoveNode, ReplaceNode
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.metadata.users import Credentials
 from rivven.core.tasks import Tasks
@@ -40,6 +40,8 @@ PATIENCE_SECONDS = 10.0
 """How long a command waits while nothing is committed. That is several elections."""
 SNAPSHOT_SECONDS = 120.0
 COMMANDS_PER_CALL = 200
+RETIRING_SECONDS = 2.0
+"""How long a member is kept from voting after the last attempt to remove or replace it."""
 
 
 class _Waiting(NamedTuple):
@@ -76,6 +78,8 @@ class MetadataLog:
         self.patience = PATIENCE_SECONDS
         self._queue: deque[_Waiting] = deque()
         self._queued = asyncio.Event()
+        self._batch: list[_Waiting] = []
+        self._retiring: dict[int, float] = {}
         self._progress = 0.0
         self._taking_part = self._closed = False
 
@@ -113,6 +117,13 @@ class MetadataLog:
             self.withdraw()
             await self.member.close()
             await self._tasks.cancel_all()
+            for group, error in (
+                (self._queue, NotLeading("this node is stopping")),
+                (self._batch, _unknown()),
+            ):
+                for waiting in group:
+                    if not waiting.future.done():
+                        waiting.future.set_exception(error)
 
     def _machine(self) -> MetadataMachine:
         machine = self._new_machine()
@@ -185,7 +196,7 @@ class MetadataLog:
                 self._queued.clear()
                 await self._queued.wait()
             batch = [queue.popleft() for _ in range(min(len(queue), COMMANDS_PER_CALL))]
-            batch = [waiting for waiting in batch if not waiting.future.done()]
+            batch = self._batch = [waiting for waiting in batch if not waiting.future.done()]
             replies = await self._attempt([waiting.command for waiting in batch]) if batch else []
             again = []
             for waiting, reply in zip(batch, replies, strict=True):
@@ -244,21 +255,28 @@ class MetadataLog:
                 futures[-1].set_result(refusal)
         return await asyncio.gather(*futures, return_exceptions=True)
 
+    def retiring(self) -> set[int]:
+        """The members that somebody waits to remove or replace. The supervisor takes their votes."""
+        now = self._clock.monotonic()
+        self._retiring = {member: end for member, end in self._retiring.items() if now < end}
+        return set(self._retiring)
+
     def _would_lose_quorum(self, command: Any) -> RivvenError | None:
-        """A removed node is cut off at once, so the other voters must be able to vote it out without it."""
-        if not isinstance(command, RemoveNode):
+        """A removed or replaced member is cut off at once, so the command waits until it has no vote."""
+        if not isinstance(command, RemoveNode | ReplaceNode) or not self.runner.leads:
             return None
-        status = self.member.status()
-        if status.changing:
-            return NotLeading()
-        voters = set(map(node_of, status.voters))
-        others = voters & self.committed.image.nodes.alive - {command.node_id}
-        if refusal := self.committed.image.nodes.needed_voter(command.node_id, voters):
-            return refusal
-        if command.node_id == self.leader:
-            self.member.transfer_to(next(voter for voter in status.voters if node_of(voter) in others))
-            return NotLeading()
-        return None
+        status, nodes = self.member.status(), self.committed.image.nodes
+        if (node := nodes.by_id.get(command.node_id)) is None or not node.member:
+            return None
+        if node.member not in self.retiring():
+            try:
+                self.committed.decide(command, 0, 0)  # A command that is refused must cost nobody a vote.
+            except RivvenError as error:
+                return error
+            if refusal := nodes.needed_voter(node.node_id, set(map(node_of, status.voters))):
+                return refusal
+        self._retiring[node.member] = self._clock.monotonic() + RETIRING_SECONDS
+        return NotLeading() if status.changing or node.member in status.voters else None
 
     async def _submitted(self, peer: Peer, request: memoryview) -> Buffers:
         commands = []

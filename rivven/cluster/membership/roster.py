@@ -6,14 +6,14 @@ very entries that name it, so it also takes a newer list from a member that it d
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Callable
 from enum import Enum
 
 from msgspec import MsgspecError, Struct, msgpack
 
 from rivven.cluster.links import Peer
-from rivven.cluster.membership.member_file import MemberState
-from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.membership.member_file import MemberState, NodeList, Seen
 
 
 class Hello(Struct, frozen=True):
@@ -23,14 +23,6 @@ class Hello(Struct, frozen=True):
     address: str = ""
     process: str = ""
     counter: int = 0
-
-
-class NodeList(Struct, frozen=True):
-    """The nodes at one index of the metadata log. `counter` is that of `Nodes`."""
-
-    counter: int = 0
-    index: int = 0
-    nodes: dict[int, Node] = {}
 
 
 class Standing(Enum):
@@ -56,6 +48,10 @@ class NodeRoster:
 
     def __init__(self, address: str, process: str) -> None:
         self.cluster_id = ""
+        self.proof_key = b""
+        """Is the same in every backup of the data directory, and is never sent."""
+        self.suspects: set[int] = set()
+        """The nodes that were refused as outdated, and have yet to be told."""
         self.state = MemberState()
         self.committed: Callable[[], NodeList] = NodeList
         self._hello = Hello(0, address, process)
@@ -67,6 +63,19 @@ class NodeRoster:
         """Be this member from now on."""
         self.state = state
         self._hello = Hello(state.member, self._hello.address, self._hello.process, state.counter)
+
+    def proof(self, counter: int, process: str | None = None) -> str:
+        """Shows that a process of this member, by default the present one, has reached a counter."""
+        said = msgpack.encode(
+            (self.state.member, self._hello.process if process is None else process, counter)
+        )
+        return hmac.digest(self.proof_key, said, "sha256")[:16].hex()
+
+    def is_behind(self, seen: Seen) -> bool:
+        """Whether this member has provably been further than its directory."""
+        own = self.state.counter if seen.process == self._hello.process else self._hello.counter
+        proof = self.proof(seen.counter, seen.process)
+        return seen.counter > own and hmac.compare_digest(seen.proof.encode(), proof.encode())
 
     @property
     def newest(self) -> NodeList:
@@ -87,6 +96,8 @@ class NodeRoster:
 
     def refusal(self, peer: Peer) -> str | None:
         standing = self.standing(peer)
+        if standing is Standing.OUTDATED:
+            self.suspects.add(peer.node_id)
         return None if standing is Standing.MEMBER else f"node {peer.node_id} is {standing.value}"
 
     def standing(self, peer: Peer, *, outdated: bool = False) -> Standing:

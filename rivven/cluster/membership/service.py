@@ -22,7 +22,7 @@ from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import Node, NodeEvent, node_of
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.config.cluster import ClusterConfig
-from rivven.core.failures import StartFailed
+from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 
@@ -30,6 +30,8 @@ _log = logging.getLogger("rivven.cluster")
 
 COUNTER_SECONDS = 1.0
 ISOLATED_SECONDS = 10.0
+HUNG_BEATS = 25
+"""A node falls silent when one write outlasts this many heartbeats, so that others take over."""
 LEAVE_SECONDS = 3.0
 """How long a node that stops waits for the metadata leader. The last nodes of a cluster have none."""
 
@@ -63,17 +65,18 @@ class NodeMembership:
         self._failed = failed
         self._tasks = Tasks()
         self._registration = Tasks()
-        self._leaving = False
+        self._leaving = self._insisting = False
         self._alive = log.committed.image.nodes.alive
         self._heartbeats = Heartbeats(log, roster, links, clock, self._tasks)
         self._supervisor = Supervisor(config, log, self._heartbeats, greeter, links, clock, self._tasks)
         log.on_commit.append(self._committed)
         links.serve(Call.QUORUM, self._describe)
         self._tasks.spawn(self._watch_standing(), "this node's standing")
+        self._tasks.spawn(self._watch_disk(), "this node's disk")
 
     @property
     def leased(self) -> bool:
-        return self._clock.monotonic() < self._heartbeats.lease_end
+        return not self._leaving and self._clock.monotonic() < self._heartbeats.lease_end
 
     @property
     def controller(self) -> int:
@@ -99,8 +102,11 @@ class NodeMembership:
 
     async def catch_up(self) -> None:
         """Wait until the image has all that was committed before this call, by a command that changes
-        nothing. An older image must not decide which partitions are deleted."""
+        nothing. An older image must not decide which partitions are deleted. Raises StartFailed."""
         await self._insist(InitialiseCluster(self._roster.cluster_id))
+        # When all nodes start together, those that know this one best may not have answered before.
+        if self._greeter.problems and (standing := await self._greeter.ask_standing()) is not Standing.MEMBER:
+            raise self._lose_place(standing)
 
     async def register(self, node: Node) -> None:
         """Begin to serve, and register again whenever this node was fenced. Raises StartFailed."""
@@ -110,9 +116,12 @@ class NodeMembership:
         self._registration.spawn(self._count(), "the counter of the member file")
 
     async def _insist(self, command: Any) -> Any:
+        self._insisting = True
         while True:
             try:
-                return await self._log.submit(command)
+                reply = await self._log.submit(command)
+                self._insisting = False
+                return reply
             except RivvenError as error:
                 raise_if_final(error, self.node_id)
                 others = "; ".join(map(str, self._greeter.problems.values()))
@@ -121,7 +130,7 @@ class NodeMembership:
 
     async def _register(self, node: Node) -> None:
         self.epoch = await self._insist(RegisterNode(node, self._file.state.clean))
-        self._file.state.clean = True
+        self._file.state.clean, self._file.state.nodes = True, None
         for listener in self.on_registered:
             listener()
 
@@ -145,12 +154,13 @@ class NodeMembership:
         voters = log.member.status().voters
         if 2 * sum(not self._links.refuses(node_of(voter)) for voter in voters) <= len(voters):
             log.patience = 0
-        self._heartbeats.lease_end = 0
         try:
             await log.submit(FenceNode(self.node_id, self.epoch))
         except RivvenError as error:
-            _log.info("no leadership was handed over: %s", error)
+            _log.info("the metadata leader has not confirmed the handover: %s", error)
             log.patience = 0
+            farewells = self._heartbeats.send(self.epoch, self._file.durable_counter, leaving=True)
+            await asyncio.wait(farewells, timeout=HEARTBEAT_SECONDS)
             return
         if log.runner.leads and self._supervisor.hand_over(voters):
             for _ in range(round(1 / TICK_SECONDS)):
@@ -166,9 +176,13 @@ class NodeMembership:
     # -- staying ---------------------------------------------------------------------------------------------
 
     async def _beat(self) -> None:
-        began = self._clock.monotonic()
+        began, hung = self._clock.monotonic(), 0
         while True:
-            self._heartbeats.send(self.epoch, self._file.durable_counter)
+            hung = hung + 1 if self._file.saving else 0
+            if hung < HUNG_BEATS:
+                self._heartbeats.send(self.epoch, self._file.durable_counter)
+            elif hung == HUNG_BEATS:
+                _log.error("the disk does not answer: this node gives up its leaderships until it does")
             await asyncio.sleep(HEARTBEAT_SECONDS)
             before = self.isolated
             self.isolated = (
@@ -193,16 +207,32 @@ class NodeMembership:
                 await asyncio.sleep(COUNTER_SECONDS - TICK_SECONDS)
             await asyncio.sleep(TICK_SECONDS)
 
+    async def _watch_disk(self) -> None:
+        while True:
+            await asyncio.sleep(HEARTBEAT_SECONDS)
+            if reason := self._file.failure:
+                self._failed(storage_failure(f"the data directory has failed: {reason}", self.node_id))
+                return
+
     async def _watch_standing(self) -> None:
-        state, standing, doubts = self._file.state, Standing.MEMBER, 0
+        standing, doubts = Standing.MEMBER, 0
         while standing is Standing.MEMBER:
             await asyncio.sleep(HEARTBEAT_SECONDS)
-            in_touch = self.leased or self._leaving or (not self.epoch and self.controller >= 0)
-            doubts = 0 if in_touch else doubts + 1
-            if self._greeter.rewound or self._heartbeats.highest_counter > state.counter:
+            # A learner never forgets its leader, so that says nothing while a command waits.
+            opening = not self.epoch and not self._insisting and self.controller >= 0
+            doubts = 0 if self.leased or self._leaving or opening else doubts + 1
+            if self._heartbeats.highest_counter > self._file.state.counter:
                 standing = Standing.OUTDATED
-            elif doubts % 5 == 3:
-                standing = await self._greeter.ask_standing()
+            else:
+                standing = await self._greeter.ask_standing() if doubts % 5 == 3 else self._greeter.verdict
+        self._failed(self._lose_place(standing))
+
+    def _lose_place(self, standing: Standing) -> StartFailed:
         self._log.withdraw()
-        state.outdated = standing is Standing.OUTDATED
-        self._failed(failure_of(standing, self.node_id))
+        self._file.state.outdated = standing is Standing.OUTDATED
+        return failure_of(standing, self.node_id)
+
+
+def storage_failure(reason: str, node_id: int) -> StartFailed:
+    hint = f"mend the disk; or run `rivven cluster replace {node_id}` and join with an empty data directory"
+    return StartFailed(reason, hint, ExitCode.STORAGE)

@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from rivven.clock import Clock
 from rivven.cluster.links import Links, Quorum, QuorumMember
 from rivven.cluster.membership.greeting import Greeter
@@ -116,16 +118,19 @@ class Supervisor:
             if not self._log.runner.leads or now - last > STALL_SECONDS:
                 listening_since = now
             else:
+                listened = now - listening_since > GRACE_SECONDS
                 for node in self._nodes:
                     if node.alive and self._heartbeats.fencing.get(node.node_id) != node.epoch:
-                        self._check_session(node, now, listened=now - listening_since > GRACE_SECONDS)
-                self._keep_voters()
+                        self._check_session(node, now, listened=listened)
+                self._keep_voters(listened=listened)
             last = now
 
     def _check_session(self, node: Node, now: float, *, listened: bool) -> None:
         heard, age = self._heartbeats.heard.get(node.node_id), self._age(node)
         silent, behind = (min(age, now - heard.at), min(age, now - heard.renewed)) if heard else (age, age)
-        if silent > DEAD_SECONDS and self._links.refuses(node.node_id):
+        if heard and heard.heartbeat.leaving and heard.heartbeat.epoch == node.epoch:
+            reason = "it is stopping"
+        elif silent > DEAD_SECONDS and self._links.refuses(node.node_id):
             reason = "its process is gone"
         elif listened and behind > max(DEAD_SECONDS, self._config.session_timeout_secs):
             slow = silent < LEASE_SECONDS
@@ -142,12 +147,14 @@ class Supervisor:
             await self._log.runner.submit(FenceNode(node.node_id, node.epoch))
         self._heartbeats.fencing.pop(node.node_id, None)
 
-    def _keep_voters(self) -> None:
+    def _keep_voters(self, *, listened: bool) -> None:
         member, nodes = self._log.member, self._nodes
         status = member.status()
         if status.changing:
             return
         members = {node.member for node in nodes if node.member} | {status.leader}
+        retiring = self._log.retiring()
+        nodes = [replace(node, member=0, alive=False) if node.member in retiring else node for node in nodes]
         gone = {node.member for node in nodes if not node.alive and self._age(node) > VOTER_GONE_SECONDS}
         chosen = choose_voters(nodes, status.voters, status.leader, gone, self._config.voters)
         # A leader does not vote itself out. It hands over, and its successor does that.
@@ -159,8 +166,9 @@ class Supervisor:
                     _log.info("the voters are nodes %s", sorted(map(node_of, voters)))
                 return
         fit = {node.member for node in nodes if node.member in chosen and not node.draining}
-        if status.leader not in fit:
-            self.hand_over(fit)
+        # Nothing is decided during a handover, so one that fails must not follow the other at once.
+        if status.leader not in fit and listened and not self._heartbeats.fencing:
+            self.hand_over(fit if fit or status.leader in chosen else chosen)
 
     def hand_over(self, candidates: Iterable[int]) -> bool:
         """Ask the live voter with the longest log among these members to lead. False if there is none."""
@@ -174,8 +182,9 @@ class Supervisor:
     async def _remind_silent(self) -> None:
         while True:
             await asyncio.sleep(1)
-            if self._log.runner.leads:
-                await asyncio.gather(*[self._greeter.remind(node) for node in self._nodes if not node.alive])
+            await self._greeter.remind(
+                node.node_id for node in self._nodes if not node.alive and self._log.runner.leads
+            )
 
     # -- partitions ------------------------------------------------------------------------------------------
 

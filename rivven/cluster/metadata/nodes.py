@@ -203,6 +203,8 @@ class Nodes:
 
     def _enrol(self, command: EnrolNode) -> Decided:
         node_id = command.node_id
+        if not 0 <= node_id < 1 << 31:
+            raise InvalidRequest(f"{node_id} is no node id")
         self.check_levels(node_id, command.levels)
         self.check_encryption(node_id, command.encrypts)
         old = self.by_id.get(node_id)

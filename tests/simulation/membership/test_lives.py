@@ -1,0 +1,336 @@
+"""Events in the life of a cluster that random histories would seldom meet."""
+
+import asyncio
+import errno
+import itertools
+
+import pytest
+from msgspec import msgpack
+
+from rivven.cluster.links import Call, Peer
+from rivven.cluster.membership.roster import Hello
+from rivven.cluster.metadata.nodes import LEVELS, AdmitNode, EnrolNode
+from rivven.cluster.metadata.placement import DrainNode, RemoveNode, ReplaceNode, SettleRows
+from rivven.errors import ErrorCode, RivvenError
+from rivven.testing.files import Fault
+from tests.simulation.membership.world import Host, World, simulated
+
+pytestmark = pytest.mark.cluster
+
+
+async def fenced(world, host, seconds=15):
+    await world.until(
+        lambda: world.leader and host.id not in world.leader.image.nodes.alive, "a fence", seconds
+    )
+
+
+async def replace(world, host):
+    host.kill()
+    await fenced(world, host)
+    assert await world.leader.submit(ReplaceNode(host.id)) is None
+
+
+async def backup_of(world, host):
+    backup = host.disk.copy()
+    await world.wait(3)
+    host.kill()
+    host.may_fail = True
+    return backup
+
+
+# -- voters that go ------------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_two_voters_removed_at_once_leave_a_majority(world):
+    first, *others = await world.grow(3)
+    for host in others:
+        host.may_fail = True
+    await asyncio.gather(*[first.submit(RemoveNode(host.id)) for host in others])
+    for host in others:
+        if host.id not in first.image.nodes.by_id:
+            assert "was removed" in await world.hosts.pop(host.id).ended()
+    assert len(world.hosts) < 3
+    await world.whole()
+
+
+@simulated
+async def test_a_voter_is_not_removed_when_another_is_silent_but_not_yet_fenced(world):
+    first, second, third = await world.grow(3)
+    world.cut(second)
+    await world.wait(1)
+    assert isinstance(await first.submit(RemoveNode(third.id)), RivvenError)
+    assert await first.submit(SettleRows()) is None
+
+
+@simulated
+async def test_a_needed_voter_is_not_replaced_while_it_starts(world):
+    first, second, third = await world.grow(3)
+    await replace(world, second)
+    await world.wait(1)
+    await third.stop()
+    third.opening_seconds = 30
+    third.start()
+    await world.wait(4)
+    assert "no majority" in str(await first.submit(ReplaceNode(third.id)))
+
+
+@simulated
+async def test_the_leader_can_be_removed_through_itself(world):
+    first, *_ = await world.grow(3)
+    first.may_fail = True
+    assert await first.submit(RemoveNode(first.id)) is None
+    assert "was removed" in await world.hosts.pop(first.id).ended()
+    await world.whole()
+
+
+@simulated
+async def test_a_draining_leader_fences_the_successor_that_does_not_answer(world):
+    first, second, third = await world.grow(3)
+    await first.submit(DrainNode(third.id))
+    world.cut(second)
+    await first.submit(DrainNode(first.id))
+    await fenced(world, second)
+
+
+# -- leases, stops and disks ---------------------------------------------------------------------------------
+
+
+@simulated
+async def test_a_deposed_leader_that_wakes_gets_no_lease(world):
+    first, *_ = await world.grow(3)
+    world.cut(first)
+    first.process.paused = True
+    await fenced(world, first)
+    world.cuts.clear()
+    first.process.cluster.links.serve(Call.STEP, lambda *_: None)  # The news of the election is late.
+    first.process.resume()
+    await world.wait(1)
+    assert not first.membership.leased
+
+
+@simulated
+async def test_a_late_answer_gives_no_lease_to_a_node_that_leaves(world):
+    _, second, _ = await world.grow(3)
+    second.membership._heartbeats.send(second.membership.epoch, 0)
+    await second.process.spawn(second.membership.leave)
+    assert not second.membership.leased
+
+
+@simulated
+async def test_a_close_answers_all_commands(world):
+    _, second = await world.grow(2)
+    world.cut(second)
+    sent = second.log.submit(SettleRows())
+    await world.wait(0.1)
+    queued = second.log.submit(SettleRows())
+    await second.process.spawn(second.log.close)
+    assert sent.exception().code is ErrorCode.REQUEST_TIMED_OUT
+    assert queued.exception().code is ErrorCode.NOT_CONTROLLER
+
+
+@pytest.mark.parametrize(("node_id", "path"), [(0, "quorum"), (1, "quorum"), (1, "member"), (1, "partition")])
+def test_a_dead_disk_hands_over_and_ends_the_process(node_id, path):
+    async def scenario(world):
+        host = (await world.grow(3))[node_id]
+        host.may_fail = True
+        host.process.cluster.close = lambda _: asyncio.sleep(5)  # Its port stays open meanwhile.
+        host.disk.faults.append(Fault("sync", errno.EIO, path, times=1000))
+        if path == "quorum":
+            await world.create(world.leader)
+        elif path == "partition":
+            host.process.storage.directory._failed(OSError(errno.EIO, "a sync failed"))
+        await fenced(world, host, 3)
+        assert await host.ended()
+
+    World().run(scenario)
+
+
+@simulated
+async def test_a_node_whose_disk_hangs_is_fenced_until_it_answers(world):
+    _, second = await world.grow(2)
+    second.process.disk_hangs = True
+    await fenced(world, second, 20)
+    second.process.disk_hangs = False
+    await world.whole()
+
+
+# -- starts --------------------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_a_learner_that_is_removed_while_it_starts_ends(world):
+    first, second = await world.grow(2)
+    await second.stop()
+    second.opening_seconds, second.may_fail = 2, True
+    second.start()
+    await world.wait(1)
+    await first.submit(RemoveNode(second.id))
+    assert "was removed" in await second.ended()
+
+
+@simulated
+async def test_all_addresses_change_and_only_a_learner_is_named(world):
+    await world.grow(3)
+    hosts = await world.grow(4)
+    for host in hosts:
+        host.kill()
+        host.move()
+        host.join = hosts[3:]
+    for host in hosts:
+        host.start()
+    await world.whole()
+
+
+async def founding(world):
+    world.hosts[0] = Host(world, 0, [])
+    return world.hosts[0]
+
+
+async def joining(world):
+    world.hosts[1] = Host(world, 1, await world.grow(1))
+    return world.hosts[1]
+
+
+async def replacing(world):
+    first, *_ = await world.grow(3)  # The founder's configuration names no other node.
+    await first.stop()
+    await replace(world, first)
+    return first
+
+
+@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("prepare", [founding, joining, replacing])
+def test_the_power_goes_at_any_step_of_a_first_start(prepare, stride):
+    async def scenario(world):
+        host = await prepare(world)
+        host.disk.fuse = step
+        host.start()
+        await world.until(lambda: host.ready or not host.up)
+        host.disk.fuse = 0
+        world.counts["power cuts"] = not host.up
+        host.start()
+        await world.whole()
+
+    for step in itertools.count(1, stride):
+        (world := World(step)).run(scenario)
+        if not world.counts["power cuts"]:
+            break
+    assert step > 15
+
+
+# -- backups and strangers -----------------------------------------------------------------------------------
+
+
+@simulated
+async def test_a_backup_from_when_the_founder_was_alone_ends(world):
+    [first] = await world.grow(1)
+    backup = first.disk.copy()
+    await world.grow(2)
+    await backup_of(world, first)
+    first.disk = backup
+    world.cut(first)
+    first.start()
+    await world.wait(8)  # It counts past what the other node knows.
+    world.cuts.clear()
+    assert "outdated" in await first.ended()
+
+
+@simulated
+async def test_a_backup_ends_when_the_only_voter_that_knows_better_returns(world):
+    first, second, third = await world.grow(3)
+    third.disk = await backup_of(world, third)
+    await world.wait(0.1)
+    first.process.cluster._roster.state.seen.clear()  # It is as if this node had become a voter only now.
+    world.cut(third, second)
+    third.start()
+    await world.until(lambda: third.ready)
+    world.cuts.clear()
+    assert "outdated" in await third.ended()
+
+
+@simulated
+async def test_the_secret_alone_does_not_make_a_founder_outdated(world):
+    [first] = await world.grow(1)
+    stranger = Peer(9, "key", "", msgpack.encode(Hello(99 << 32 | 9)), "")
+    greeting = msgpack.encode({"levels": LEVELS, "seen": {1 << 32: ("process", 999, "a guess")}})
+    answer = await first.process.cluster.links.handlers[Call.GREET](stranger, memoryview(greeting))
+    assert msgpack.decode(answer[0])["nodes"] is None
+    await world.wait(1)
+    assert first.ready
+
+
+@simulated
+async def test_a_node_gets_nothing_before_its_approval(world):
+    world.settings["enrolment"] = "approve"
+    [first] = await world.grow(1)
+    second = world.add(1)
+    await world.wait(2)
+    assert second.log is None
+    await first.submit(AdmitNode(1, second.process.cluster.links.fingerprint))
+    await world.whole()
+
+
+@simulated
+async def test_an_id_that_rows_cannot_hold_is_refused(world):
+    [first] = await world.grow(1)
+    for node_id in (-1, 1 << 31):
+        assert "node id" in str(await first.submit(EnrolNode(node_id, "key", "a:1", LEVELS, False)))
+
+
+# -- recoveries ----------------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_an_old_majority_ends_when_it_meets_the_recovered_node(world):
+    *old, survivor = await world.grow(3)
+    survivor.kill()
+    world.one_history = False
+    await survivor.recover()
+    survivor.start()
+    for host in old:
+        assert "was replaced" in await host.ended()
+    world.one_history = True
+    for host in old:
+        host.start()
+    await world.whole()
+
+
+@simulated
+async def test_a_recovery_that_is_refused_leaves_the_node_as_it_was(world):
+    await world.grow(1)
+    second = world.add(1)
+    while not second.log:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    world.cut(second)
+    await world.wait(0.2)
+    await second.stop()
+    second.may_fail = True
+    assert await second.recover()
+    second.may_fail = False
+    world.cuts.clear()
+    second.start()
+    await world.whole()
+
+
+@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.nightly)])
+def test_the_power_goes_at_any_step_of_a_recovery(stride):
+    async def scenario(world):
+        first, second = await world.grow(2)
+        await world.create(second)
+        first.kill()
+        second.kill()
+        second.disk.fuse = step
+        await second.recover()
+        world.counts["power cuts"] = second.process.disk.fuse <= 0
+        await second.recover()
+        second.start()
+        await world.until(lambda: second.ready)
+        first.start()
+        await world.whole()
+
+    for step in itertools.count(1, stride):
+        (world := World(step)).run(scenario)
+        if not world.counts["power cuts"]:
+            break
+    assert step > 15
