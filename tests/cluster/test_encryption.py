@@ -1,6 +1,7 @@
 """Encryption at rest and `rivven keys` in a cluster, where each node has its own keys."""
 
 import json
+import signal
 
 import pytest
 
@@ -253,3 +254,28 @@ def test_a_certificate_is_pending_until_kms_has_destroyed_the_keys_of_all_nodes(
         assert [part["completes"] for part in last["parts"]] == [
             part["certificate_id"] for part in first["parts"]
         ]
+
+
+@pytest.mark.nightly
+def test_a_node_that_hangs_and_one_that_crashed_erase_the_old_topic_of_a_name(tmp_path):
+    with ShippedCluster(tmp_path, 4, extra=encrypted()) as cluster:
+        [hung] = set(cluster.nodes) - set(cluster.voters())
+        asked = cluster.quorum().leader_id
+        crashed = max(set(cluster.voters()) - {asked})
+        keys = KeysCommand(cluster[asked])
+        old = written(cluster, "orders", [hung, crashed])
+        cluster[hung].signal(signal.SIGSTOP)
+        cluster[crashed].kill()
+        first = keys.json("shred", "--topic", "orders", "--yes")
+        assert first["waiting_for"] == sorted([hung, crashed])
+        with cluster.client(asked) as client:
+            assert client.try_create_topic("orders", 4).error_code == 0
+        cluster[hung].signal(signal.SIGCONT)
+        cluster.start()
+        cluster.until(lambda: listed(keys)["state"] == "complete")
+        parts = verified(keys, first["certificate_id"])["parts"]
+        assert [part["partitions"][0]["segment_count"] for part in parts] == [1, 1]
+        assert not list(tmp_path.rglob(f"*{old}*"))
+        cluster.wait_whole()
+        with cluster.client(cluster.leader("orders")) as client:
+            assert client.produced("orders", MARKER) == 0
