@@ -80,6 +80,8 @@ class SyncedChange(Struct, frozen=True):
     partition_epoch: int
     joining: tuple[tuple[int, int], ...] = ()
     leaving: tuple[int, ...] = ()
+    successor: int = NO_LEADER
+    """The replica that should lead instead, because the leader's disk is full."""
 
 
 class AlterSynced(Struct, frozen=True):
@@ -316,6 +318,8 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
         if (row.leader, row.partition_epoch) != (command.node_id, change.partition_epoch):
             return row
         joining = [node for node, epoch in change.joining if (node, epoch) in lives]
+        if change.successor in row.in_sync(rules.alive):
+            row = rows.changed(row, leader=change.successor)
         return rows.altered(row, joining, change.leaving, rules)
 
     for change in command.changes:

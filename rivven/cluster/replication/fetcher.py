@@ -183,7 +183,10 @@ class Fetcher:
                 positions.append(followed.position())
             else:
                 self._report(followed)
-        fetch = Fetch(self.node_epoch, session, sequence, positions, dropped, may_wait=not self._changed)
+        full = not self._context.replicas.directory.accepting
+        fetch = Fetch(
+            self.node_epoch, session, sequence, positions, dropped, may_wait=not self._changed, disk_full=full
+        )
         self._parked = Hurry(session, sequence) if fetch.may_wait else None
         try:
             return await self._context.links.call(self._leader, Call.FETCH, [encode(fetch)], CALL_SECONDS)

@@ -94,6 +94,8 @@ class Leader:
         self._sessions: dict[int, _Session] = {}
         self._watched: dict[Replica, None] = {}
         self._failed: list[tuple[_Session, Feed]] = []
+        self.full: set[int] = set()
+        """The nodes, this one included, whose disks take no more records."""
         self._reads = SharedReads()
         self._now = 0.0
         """It counts ticks, so that followers are not blamed for a time in which this process stood still."""
@@ -115,6 +117,11 @@ class Leader:
         for session in self._sessions.values():
             if replica.key in session.feeds:
                 session.drop(replica.key)
+
+    def note_disk(self, node: int, *, full: bool) -> None:
+        if full != (node in self.full):
+            self.full ^= {node}
+            self._watched.update(dict.fromkeys(self.replicas.values()))
 
     def progressed(self, replica: Replica) -> None:
         """Move the high watermark, and note who has to be told."""
@@ -141,7 +148,9 @@ class Leader:
                 session.wake()
 
     def _decide(self, replica: Replica) -> None:
-        if replica.leadership is not None and replica.leadership.ask(replica.high_watermark, self._nodes()):
+        if replica.leadership is not None and replica.leadership.ask(
+            replica.high_watermark, self._nodes(), self.full
+        ):
             self._ask(replica)
         self.progressed(replica)
 
@@ -162,6 +171,7 @@ class Leader:
         if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
             raise RivvenError("the leader does not know this session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         session.sequence, session.heard_at, session.hurried = fetch.sequence, self._now, not fetch.may_wait
+        self.note_disk(session.node, full=fetch.disk_full)
         for key in fetch.dropped:
             session.drop(key)
         for position in fetch.positions:

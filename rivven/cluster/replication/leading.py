@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec import Struct
 
@@ -150,16 +150,34 @@ class Leadership:
         """An earlier leader may have committed anything below the start of this epoch."""
         return follower.end >= max(high_watermark, self.epoch_start)
 
-    def ask(self, high_watermark: int, nodes: Mapping[int, Node]) -> bool:
-        """Decide on a change of the synced set. Returns whether there is a new one in `asked`."""
+    def successor(self, nodes: Mapping[int, Node], full: Collection[int]) -> int | None:
+        """Who should take over from a leader with a full disk. None unless enough others can go on."""
+        able = [
+            nodes[node]
+            for node, follower in self.followers.items()
+            if node in self.row.synced and node in nodes and nodes[node].alive
+            if follower.end >= 0 and not follower.lagging and node not in full
+        ]
+        return next((node.node_id for node in able if not node.draining and len(able) >= self.floor), None)
+
+    def ask(self, high_watermark: int, nodes: Mapping[int, Node], full: Collection[int] = ()) -> bool:
+        """Decide on a change of the synced set. Returns whether there is a new one in `asked`.
+
+        A node with a `full` disk does not join, or it would be elected again while the partition is idle.
+        """
         if self.asked is not None:
             return False
+        if self.row.leader in full and (successor := self.successor(nodes, full)) is not None:
+            self.asked = SyncedChange(
+                self.partition, self.row.partition_epoch, (), (self.row.leader,), successor
+            )
+            return True
         synced, joining, leaving = self.row.synced, [], []
         for node, follower in self.followers.items():
             if follower.lagging:
                 if node in synced:
                     leaving.append(node)
-            elif node not in synced and self.has_caught_up(follower, high_watermark):
+            elif node not in synced and node not in full and self.has_caught_up(follower, high_watermark):
                 known = nodes.get(node)
                 if known is not None and known.alive and known.epoch == follower.node_epoch:
                     joining.append((node, follower.node_epoch))

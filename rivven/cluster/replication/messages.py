@@ -41,6 +41,7 @@ class Fetch(Struct, frozen=True, array_like=True, tag=0):
     positions: list[Position]
     dropped: list[bytes]
     may_wait: bool
+    disk_full: bool = False
 
 
 class Hurry(Struct, frozen=True, array_like=True, tag=1):

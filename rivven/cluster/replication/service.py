@@ -32,6 +32,7 @@ from rivven.telemetry import Metrics
 
 MENDING_MAX = 8
 """Logs that are cut or begun anew at one time. Their checkpoints share commit rounds."""
+DISK_SECONDS = 0.5
 LINES_SECONDS = 0.5
 """What happens to many partitions within this time is one line in the log."""
 
@@ -84,6 +85,7 @@ class Replication:
         self._tasks.spawn(self._reviews.run(), "take roles")
         self._tasks.spawn(self._requests.run(), "change synced sets")
         self._tasks.spawn(self._leader.run(), "watch followers")
+        self._tasks.spawn(self._watch_disk(), "hand over when the disk is full")
         self._damage.start(self._tasks)
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
@@ -208,6 +210,11 @@ class Replication:
 
     # -- synced sets -----------------------------------------------------------------------------------------
 
+    async def _watch_disk(self) -> None:
+        while True:
+            self._leader.note_disk(self._membership.node_id, full=not self._replicas.directory.accepting)
+            await asyncio.sleep(DISK_SECONDS)
+
     async def _alter_synced(self, replicas: list[Replica]) -> None:
         changes = tuple(
             each.leadership.asked for each in replicas if each.leadership and each.leadership.asked
@@ -226,6 +233,12 @@ class Replication:
             why = "it has started again" if node in self.alive else "it is down"
             if node in row.failed:
                 why = "it cannot serve its copy; its log says why"
+            elif node in self.alive and (node in self._leader.full or node == old.leader):
+                why = (
+                    "its disk is full"
+                    if node in self._leader.full
+                    else "it has handed over, or started again"
+                )
             elif node in self.alive and replica.leadership and replica.leadership.followers[node].lagging:
                 why = "it lags; check its disk and its link to this node"
             self._say(logging.WARNING, f"node {node} has left the synced set: {why}", replica)

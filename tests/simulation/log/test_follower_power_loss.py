@@ -181,10 +181,12 @@ def test_rare_histories(seed: int) -> None:
     simulate(range(seed, seed + 1))
 
 
-@pytest.mark.parametrize("rule", ["the lower end is synced", "gaps are noted"])
+@pytest.mark.parametrize("rule", ["the lower end is synced", "gaps are noted", "batches give their epochs"])
 def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if rule == "gaps are noted":
         monkeypatch.setattr(PartitionNotes, "may_skip", lambda *_: False)
+    elif rule == "batches give their epochs":
+        monkeypatch.setattr("rivven.log.recovery._Recovery._note_epoch", lambda *_: None)
     else:
         monkeypatch.setattr(DurableEnds, "lower", lambda ends, *entry: ends.rise(*entry) or (lambda: None))
     with pytest.raises(AssertionError):

@@ -119,7 +119,8 @@ class Process:
             if not known.alive or known.epoch != self.epoch:
                 with suppress(RivvenError):
                     clean = self.node_id not in world.crashed
-                    self.epoch = await self.submit(RegisterNode(replace(known, software="1"), clean))
+                    node = replace(known, software="1", defaults={"encryption.enabled": "true"})
+                    self.epoch = await self.submit(RegisterNode(node, clean))
                     world.crashed.discard(self.node_id)
                     for listener in self.on_registered:
                         listener()

@@ -125,7 +125,7 @@ class World:
         self.led, self.delayed = set(), []
         self.now = self.losses = 0
         self.least_floor = self.row.floor(self.min_insync)
-        self.calm = False
+        self.calm, self.full = False, ()
         self.slowness = self.random.choice((0.1, 0.3, 0.7))
 
     def send(self, deliver, slowness):
@@ -249,7 +249,9 @@ class World:
 
     def lead(self, broker, *, again=False):
         leadership, log = broker.leadership, broker.log
-        if leadership.ask(log.high_watermark, self.history[broker.seen][1]) or (again and leadership.asked):
+        if leadership.ask(log.high_watermark, self.history[broker.seen][1], self.full) or (
+            again and leadership.asked
+        ):
             self.send(partial(self.decide, p.AlterSynced(broker.id, (leadership.asked,))), self.slowness)
         if (end := leadership.committed_end(log)) > log.high_watermark:
             assert len(broker.row.synced) >= broker.row.floor(self.min_insync), "6: too few disks have it"
@@ -372,10 +374,13 @@ class World:
                     each.log.compact()
             case 12 if broker.leadership is not None:
                 self.trim(broker.log, broker.log.high_watermark)
+            case 13:
+                self.full = (broker.id,)
             case _:
                 self.heal()
 
     def heal(self):
+        self.full = ()
         for broker in self.brokers.values():
             broker.deaf = broker.cut_off = False
         if self.row.leader == NO_LEADER:  # An operator repairs the last copy.
@@ -385,10 +390,8 @@ class World:
 
     def run(self):
         random_, brokers = self.random, list(self.brokers.values())
-        faults = [
-            *random_.sample(range(13), random_.randint(2, 7)),
-            13,
-        ]  # Few kinds meet each other more often.
+        # With few kinds of faults in a run, those meet each other more often.
+        faults = [*random_.sample(range(14), random_.randint(2, 7)), 14]
         for broker in random_.choices(brokers, k=STEPS):
             chance = random_.random()
             if chance < 0.1:

@@ -169,6 +169,19 @@ async def test_a_follower_with_a_full_disk_steps_aside_and_comes_back(world):
 
 
 @simulated
+async def test_a_leader_with_a_full_disk_hands_over_if_enough_others_have_room(world):
+    full, directory = set(), type(world.up[1].directory)
+    world.monkeypatch.setattr(directory, "accepting", property(lambda it: it.identity.node_id not in full))
+    await world.topic()
+    await world.produce(A)
+    for node, synced, epoch in ((2, (1, 2, 3), 0), (1, (1, 2, 3), 0), (2, (2, 3), 1), (1, (1, 2, 3), 1)):
+        full ^= {node}
+        await asyncio.sleep(5)
+        assert (world.row().synced, world.row().leader_epoch) == (synced, epoch)
+        assert await world.read(world.copy(1)) == {0: A}
+
+
+@simulated
 async def test_roles_do_not_wait_for_keys_and_nothing_stale_is_hosted(world):
     topic_id = await world.topic()
     replicas, stale = world.up[2].replicas, world.up[2].metadata.image.topics["t"]

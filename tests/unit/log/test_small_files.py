@@ -98,3 +98,13 @@ def test_contradicting_entries_are_refused() -> None:
         load_table("f", payload * 2)
     with pytest.raises(FramedFileDamaged, match="cut"):
         load_table("f", payload[:-1])
+
+
+def test_only_a_member_writes_version_2_and_what_a_founder_had_is_committed() -> None:
+    table = CheckpointTable()
+    table.put(KEY, ENTRY)
+    assert table.image(clean=True)[4:6] == b"\0\1"
+    image = table.for_member().image(clean=True)
+    assert image[4:6] == b"\0\2"
+    flags, payload = decode("f", image, b"RVCP", 2)
+    assert load_table("f", payload, flags).get(KEY) == ENTRY._replace(high_watermark=ENTRY.recovery_point)
