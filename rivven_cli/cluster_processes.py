@@ -13,12 +13,15 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 
 POLL_SECONDS = 0.1
+QUIET_SECONDS = 20
+"""Nodes that start together warn while they wait for each other. That is shown only if it takes this long."""
 
 
 class _Node:
-    """Its configuration, log and ready file lie beside its data directory."""
+    """Its configuration, log and ready file lie beside its data directory. All nodes share `said`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, said: dict[str, float]) -> None:
+        self._said = said
         self._directory = directory
         self._ready_file = directory.with_suffix(".ready")
         self.log = directory.with_suffix(".log")
@@ -39,10 +42,11 @@ class _Node:
             self._shown = log.tell()
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)  # noqa: S603 - our own command
 
-    def look(self, restart_after: float) -> None:
+    def look(self, restart_after: float, *, quiet: bool) -> None:
         """Show what is new. A node that ended with an error stays down, because it would end so again."""
         code = self.process.poll()
-        self._show_log()
+        if code is not None or not quiet:
+            self._show_log()
         if code is None:
             if not self.ready and self._ready_file.exists():
                 self.ready = True
@@ -55,6 +59,9 @@ class _Node:
         elif code <= 0 and time.monotonic() >= self._ended_at + restart_after:
             self.start()
 
+    def skip_log(self) -> None:
+        self._shown = self.log.stat().st_size
+
     def _show_log(self) -> None:
         with self.log.open("a+b") as log:
             log.seek(self._shown)
@@ -64,7 +71,10 @@ class _Node:
             text = line.decode(errors="replace")
             match text.split(maxsplit=3):
                 case [_, "DEBUG" | "INFO" | "WARNING" | "ERROR" as level, logger, event]:
-                    if logger == "rivven.cluster" or level in ("WARNING", "ERROR"):
+                    now = time.monotonic()
+                    repeated = now < self._said.get(event, 0) + 2  # Several nodes log the same event.
+                    if not repeated and (logger == "rivven.cluster" or level in ("WARNING", "ERROR")):
+                        self._said[event] = now
                         self._say(event)
                 case _:
                     self._say(text)
@@ -81,10 +91,11 @@ def run_nodes(directories: list[Path], welcome: list[str], restart_after: float)
         if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda received, _frame: signals.append(received))
     try:
-        nodes.extend(map(_Node, directories))
+        said, quiet_until = dict[str, float](), time.monotonic() + QUIET_SECONDS
+        nodes.extend(_Node(directory, said) for directory in directories)
         while not signals:
             for node in nodes:
-                node.look(restart_after)
+                node.look(restart_after, quiet=bool(welcome) and time.monotonic() < quiet_until)
             failed = [node for node in nodes if (node.process.returncode or 0) > 0]
             for node in failed:
                 # The cluster can do without a node that was removed from it.
@@ -98,6 +109,8 @@ def run_nodes(directories: list[Path], welcome: list[str], restart_after: float)
             if welcome and all(node.ready or node in failed for node in nodes):
                 click.echo("\n".join(["", *welcome, ""]))
                 welcome = []
+                for node in nodes:
+                    node.skip_log()
             time.sleep(POLL_SECONDS)
     finally:
         for node in nodes:

@@ -26,7 +26,11 @@ _OF_NODES = {
     "silent": ("node {id} sends no heartbeats", "see its log; it will soon count as down"),
     "down": ("node {id} is down", "start it; if its disk is lost: rivven cluster replace {id}"),
     "joining": ("node {id} has joined but does not serve yet", "see its log, or: rivven cluster remove {id}"),
-    "waiting": ("node {id} waits for a place, with key {fingerprint}", "rivven cluster admit {id}"),
+    "excluded": (
+        "node {id} has had no place since a recovery or replacement",
+        "start it; if its log asks: rivven cluster admit {id}; if it is lost: rivven cluster replace {id}",
+    ),
+    "waiting": ("node {id} waits for approval, with key {fingerprint}", "rivven cluster admit {id}"),
     "replaced": ("node {id} was replaced", "start it with: rivven cluster join"),
 }
 _OF_PARTITIONS = {
@@ -98,7 +102,8 @@ def watch(session: Session, within: float | None) -> Iterator[Status]:
         try:
             found = fetch(session)
         except ClientFailed as failure:
-            if failure.kind not in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
+            hung_up = failure.kind is FailureKind.TLS and "EOF" in failure.reason
+            if not hung_up and failure.kind not in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
                 raise
             reason = failure.reason
         else:
@@ -130,8 +135,9 @@ def advice(found: Status) -> Iterator[tuple[str, str]]:
             "start the other voters; if most are lost for good: rivven cluster recover",
         )
     for node in nodes:
-        if node["state"] in _OF_NODES:
-            problem, step = _OF_NODES[node["state"]]
+        state = "excluded" if node["state"] == "waiting" and node["version"] else node["state"]
+        if state in _OF_NODES:
+            problem, step = _OF_NODES[state]
             yield problem.format(**node), step.format(**node)
     for key, (problem, step) in _OF_PARTITIONS.items():
         if found[key]["count"]:

@@ -144,6 +144,10 @@ class AdminApi:
         kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
         if status == 409 and problem.get("error") == _BUSY_ERROR:
             kind = FailureKind.BUSY
+        if problem.get("error") == "NOT_CONTROLLER":  # A cluster without a quorum has done nothing.
+            kind = FailureKind.UNREACHABLE
+        elif problem.get("error") == "REQUEST_TIMED_OUT":
+            kind = FailureKind.TIMEOUT
         raise ClientFailed("; ".join([str(reason), *wrong]), kind)
 
     @property

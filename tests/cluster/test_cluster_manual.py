@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,17 @@ import yaml
 from tests.cluster.machines import CONFIG, JOIN, PAGE, SERVE, Site, section, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+
+CHANGES = {
+    "cluster/nodes/4/drain": {},
+    "cluster/elections": {},
+    "cluster/topics/orders/replicas": {"replicas": 2},
+    "keys/secrets/token-hash/rotate": {},
+    "quotas": {"entity": {"user": "u"}, "values": {"producer_byte_rate": 1e6}},
+    "roles": {"name": "r", "permissions": [{"resource": "cluster", "actions": ["list"]}]},
+    "tokens": {"name": "t", "ttl_ms": 60_000},
+    "users": {"name": "u"},
+}
 
 
 @pytest.fixture
@@ -77,10 +89,14 @@ def test_a_lost_majority(site):
     site.lose(2, 3)
     until(lambda: not site.web().get("/v1/cluster").json["quorum"])
     assert "has no quorum" in site.types("rivven cluster status")
-    assert site.web().get("/v1/cluster/rebalance").status == 503
+    with ThreadPoolExecutor(len(CHANGES)) as threads:
+        statuses = threads.map(lambda path: site.web().post(f"/v1/{path}", CHANGES[path]).status, CHANGES)
+        site.types("rivven --timeout 60 cluster rebalance", code=10)
+        assert dict(zip(CHANGES, statuses, strict=True)) == dict.fromkeys(CHANGES, 503)
     site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
     recovery, replacement = section("A lost majority")
     assert "DELETED" in site.types(recovery)
+    assert "rivven cluster replace 3" in site.types("rivven cluster status")
     site.types(replacement)
     site.check_records()
     assert site.web().get(f"/v1/metadata/changes?since={index + 30}").status == 410
@@ -156,3 +172,57 @@ def test_a_partition_without_a_leader(site):
     assert "partitions without a leader" in site.types(*section("A partition without a leader"))
     site.types("rivven cluster status --wait")
     site.write()
+
+
+@pytest.mark.nightly
+def test_a_recovery_from_an_old_node_loses_what_it_says(site):
+    site.found()
+    site.types("systemctl stop rivven # on 1\nrivven topic create unknown\nrivven produce unknown forgotten")
+    site.types("rivven produce orders forgotten")
+    site.kill(2, 3)
+    assert "Add --yes" in site.types(f"rivven cluster recover --config {CONFIG}", code=2)
+    site.types(f"rivven cluster recover --config {CONFIG} --yes\nsystemctl start rivven")
+    site.types("rivven cluster elect --unclean --topic orders --yes")
+    site.types(
+        "rivven cluster remove 3 --force --yes\nsystemctl start rivven # on 2\nrivven cluster status --wait"
+    )
+    site.check_records()
+    assert "unknown" not in site.types("rivven topic list")
+    assert not any(
+        b"forgotten" in file.read_bytes() for file in site.machines[2].data.glob("partitions/*/*.log")
+    )
+    site.types("systemctl start rivven # on 3", code=17)
+
+
+@pytest.mark.nightly
+def test_the_whole_cluster_goes_back_to_its_backups(site):
+    def start_all():
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(site.types, (f"systemctl start rivven # on {node}" for node in (1, 2, 3))))
+        site.types("rivven cluster status --wait")
+
+    site.found()
+    for node in (1, 2, 3):
+        site.types(f"systemctl stop rivven # on {node}")
+    for node in (1, 2, 3):
+        site.types(f"cp -a data backup # on {node}")
+    start_all()
+    site.types("rivven topic delete orders --yes")
+    site.lose(1, 2, 3)
+    for node in (1, 2, 3):
+        site.types(f"cp -a backup data # on {node}")
+    start_all()
+    site.check_records()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("dead", [False, True])
+def test_the_founder_is_drained_and_removed_through_itself_or_when_dead(site, dead):
+    site.found()
+    site.types(f"{JOIN} # on 4\nrivven cluster status --wait")
+    if dead:
+        site.lose(1)
+    site.types("rivven cluster drain 1\nrivven cluster remove 1 --yes")
+    site.processes[1].wait(60)
+    assert [node["id"] for node in site.json("rivven cluster status --wait")["nodes"]] == [2, 3, 4]
+    site.check_records()

@@ -13,6 +13,7 @@ from rivven.api.rules import Filter, Permission
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_COPIES, check_replicas
 from rivven.cluster.metadata.balance import Move, plan_copies, plan_rebalance
+from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
 from rivven.cluster.metadata.placement import (
     DrainNode,
@@ -116,10 +117,16 @@ class _Changes:
             raise InvalidRequest("this broker is a single node: its configuration has no section cluster")
         return self._membership
 
+    async def _catch_up(self) -> None:
+        """A command that changes nothing waits for the end of an election, and for all earlier changes."""
+        self._cluster()
+        await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
+
     async def _submit(self, call: AdminRequest, command: Any) -> Any:
         cluster = self._cluster()
         if not call.body.dry_run:
             return await self._metadata.submit(command)
+        await self._catch_up()
         voters = {member.node_id for member in (await cluster.quorum()).members if member.voter}
         image = self._metadata.image
         if isinstance(command, RemoveNode) and (refusal := image.nodes.needed_voter(command.node_id, voters)):
@@ -141,7 +148,7 @@ class _Changes:
     async def plan(self, call: AdminRequest) -> Raw:
         call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
         if self._membership is not None:
-            await self._membership.quorum()
+            await self._catch_up()
         image = self._metadata.image
         topics = list(image.topics.values())
         await require_on_topics(call, list(image.topics), Operation.DESCRIBE)
@@ -159,9 +166,9 @@ class _Changes:
 
     async def copies(self, call: AdminRequest) -> Raw:
         call.require(Operation.DESCRIBE, ResourceType.TOPIC, call.path["topic"])
+        if self._membership is not None or call.body.replicas > 1:
+            await self._catch_up()
         image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
-        if copies > 1:
-            self._cluster()
         if topic.internal and copies < DEFAULT_COPIES:
             raise InvalidRequest(f"the broker's own topics keep {DEFAULT_COPIES} copies where they can")
         moves = await this_turn().through(plan_copies(image.nodes, image.of(Topics), topic, copies))
@@ -186,7 +193,7 @@ class _Changes:
             call.require(Operation.DESCRIBE, ResourceType.TOPIC, name)
         elif unclean:
             raise InvalidRequest("an unclean election needs the name of a topic")
-        await self._submit(call, ElectLeaders(()))  # This brings the image up to date.
+        await self._catch_up()
         topics = list(self._metadata.image.topics.values()) if name is None else [self._topic(name)]
         due, errors = [], []
         async for (topic,) in turn.slices(topics, 1):

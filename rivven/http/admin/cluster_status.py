@@ -36,7 +36,7 @@ class NodeInfo(BaseModel):
     """One node. What only the metadata leader knows is null without a quorum."""
 
     id: int
-    state: State = Field(description="waiting: for approval. replaced: until it joins as a new member.")
+    state: State = Field(description="waiting: for approval, or to join again after a recovery.")
     version: str
     copies: int = Field(description="Partitions of which it has a replica.")
     leads: int
