@@ -3,6 +3,7 @@ message."""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -203,3 +204,11 @@ def test_quotes_around_a_property_are_named_as_the_cause(tmp_path: Path) -> None
     path.write_text('bootstrap.servers="localhost:9092"')
     with pytest.raises(ProfileError, match="line 1: quotes"):
         read_properties(path)
+
+
+def test_of_a_development_server_and_cluster_the_one_started_last_is_found(tmp_path: Path) -> None:
+    for second, name in enumerate(("data", "data-cluster", "data")):
+        (tmp_path / name / "dev").mkdir(parents=True, exist_ok=True)
+        (tmp_path / name / "dev/client.properties").write_text(f"bootstrap.servers={name}:1")
+        os.utime(tmp_path / name / "dev", (second, second))
+        assert find_profile(env={"XDG_CONFIG_HOME": str(tmp_path)}, directory=tmp_path).servers == f"{name}:1"
