@@ -40,8 +40,9 @@ def import_rivven() -> None:
 
     for name in (*MODULES, *(place.module for place in COMMANDS.values())):
         importlib.import_module(name)
-    with suppress(ImportError):
-        importlib.import_module("uvloop")
+    for optional in ("uvloop", "rivven.app.cluster"):
+        with suppress(ImportError):
+            importlib.import_module(optional)
     Config.model_rebuild()
     gc.freeze()
     gc.enable()
