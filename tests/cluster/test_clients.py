@@ -17,6 +17,8 @@ from confluent_kafka.admin import (
 )
 
 from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from tests.cluster.served import in_racks, write
 from tests.conformance.client import batch, fresh
 
@@ -93,6 +95,29 @@ def test_producer_ids_differ_and_are_good_at_every_node(cluster):
             client.produced(topic, b"x", producer_id=key, producer_epoch=0, base_sequence=0) for key in ids
         ]
     assert offsets == [1, 2, 3]
+
+
+def test_each_node_describes_the_sizes_and_producers_of_its_own_copies(cluster):
+    topic, asked = cluster.create_topic(replicas=[(1, 2), (2, 3)]), m.DescribeProducersRequest
+    write(cluster, topic, b"a")
+    with cluster.client(1) as client:
+        key = client.producer_id()[0]
+        client.produced(topic, b"b", b"c", producer_id=key, producer_epoch=0, base_sequence=0)
+        size = len(client.fetch(topic, 0).records)
+
+    def sizes():
+        [found] = client.call(ApiKey.DESCRIBE_LOG_DIRS, 4, m.DescribeLogDirsRequest(topics=None)).results
+        copies = [copy for each in found.topics if each.name == topic for copy in each.partitions]
+        return {copy.partition_index: copy.partition_size for copy in copies}
+
+    request = asked(topics=[asked.TopicRequest(name=topic, partition_indexes=[0, 2])])
+    for node, copies in {1: {0: size}, 2: {0: size, 1: 0}, 3: {1: 0}}.items():
+        with cluster.client(node) as client:
+            assert cluster.until(sizes) == copies
+            entry, unknown = client.call(ApiKey.DESCRIBE_PRODUCERS, 0, request).topics[0].partitions
+        found = entry.error_code, [(each.producer_id, each.last_sequence) for each in entry.active_producers]
+        assert found == ((0, [(key, 1)]) if 0 in copies else (E.NOT_LEADER_OR_FOLLOWER, []))
+        assert unknown.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
 
 
 def test_librdkafka_reads_in_its_rack_until_that_node_is_gone(cluster):

@@ -47,6 +47,7 @@ REFUSES_NOBODY = {
     "cluster.metadata.revocations:FORGOTTEN_PER_COMMAND_MAX": "the same",
     "cluster.metadata.key_orders:FINISHED_BYTES_MAX": "older certificates stay in the key stores",
     "cluster.membership.agreed_clock:OFFSET_MS_MAX": "when the leader uses the time of the others",
+    "cluster.replication.*": "how much copying is under way at once; the rest waits its turn",
     "cluster.metadata.tokens:USES_MAX": "how many uses one command notes",
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "groups.groups:INT64_MAX": "a number of the protocol",
