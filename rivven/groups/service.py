@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from rivven.clock import Clock
@@ -72,7 +72,7 @@ class NotCoordinator(RivvenError):
 
 
 class _Shard:
-    __slots__ = ("failed", "failure", "loaded", "loading", "runner", "store", "writes_from")
+    __slots__ = ("deleted", "failed", "failure", "loaded", "loading", "runner", "store", "writes_from")
 
     def __init__(self, store: PartitionStore, runner: Runner[GroupMachine]) -> None:
         self.store = store
@@ -82,6 +82,8 @@ class _Shard:
         self.failed = False
         self.failure: Exception | None = None
         """Why it could not be loaded."""
+        self.deleted: set[str] = set()
+        """Topics that were deleted while it loaded. Others may have their names by now."""
         self.writes_from = 0.0
         """Commands that write are refused until this moment (monotonic seconds)."""
 
@@ -89,6 +91,8 @@ class _Shard:
         if self.failed:
             raise CoordinatorUnavailable("the group coordinator is not available")
         if not self.loaded:
+            if isinstance(self.store, Term) and self.store.overdue:
+                raise CoordinatorUnavailable("the group coordinator waits for its followers")
             raise CoordinatorLoading("the group coordinator is loading")
         return self.runner
 
@@ -176,7 +180,7 @@ class GroupCoordinator:
         try:
             await shard.runner.start()
             shard.loaded, shard.failed = True, False
-            await self._forget_missing_topics(shard.runner)
+            await self._forget_missing_topics(shard)
         except (RivvenError, OSError, ValueError) as error:
             shard.failed = not shard.loaded
             if str(error) != str(shard.failure):
@@ -193,9 +197,12 @@ class GroupCoordinator:
         if shard.loaded:
             _log.warning("groups of __consumer_offsets-%d are here again", index)
 
-    async def _forget_missing_topics(self, runner: Runner[GroupMachine]) -> None:
+    async def _forget_missing_topics(self, shard: _Shard) -> None:
+        runner = shard.runner
         topics = {topic for table in runner.committed.offsets.values() for topic in table}
-        missing = frozenset(topic for topic in topics if not self._topic_exists(topic))
+        missing = frozenset(
+            topic for topic in topics if topic in shard.deleted or not self._topic_exists(topic)
+        )
         if missing:
             await _forget(runner, missing)
 
@@ -226,10 +233,19 @@ class GroupCoordinator:
             listed += await self._ask(shard, ListGroups())
         return listed
 
-    async def topics_deleted(self, topics: frozenset[str]) -> None:
-        """Remove all offsets of topics that are gone. Shards that still load do so themselves afterwards."""
-        for shard in list(self._shards.values()):
-            if shard.loaded and not shard.failed:
+    def topics_deleted(self, topics: frozenset[str]) -> Coroutine[Any, Any, None]:
+        """Remove all offsets of topics that are gone. Shards that still load do so themselves afterwards.
+
+        The shards are chosen at the call. One that comes later may have offsets of a new topic of that name.
+        """
+        for shard in self._shards.values():
+            if not shard.loaded:
+                shard.deleted |= topics
+        return self._forget_in([shard for shard in self._shards.values() if shard.loaded], topics)
+
+    async def _forget_in(self, shards: list[_Shard], topics: frozenset[str]) -> None:
+        for shard in shards:
+            if not shard.failed:
                 try:
                     await _forget(shard.runner, topics)
                 except RivvenError as error:

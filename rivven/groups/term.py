@@ -17,6 +17,9 @@ from rivven.log.reading import ReadResult
 COMMIT_SECONDS = 5.0
 """How long an append waits for the followers: Kafka's default of offsets.commit.timeout.ms."""
 
+OVERDUE_SECONDS = 5.0
+"""How long clients are asked to wait for a shard that waits for its followers before it loads."""
+
 
 class Term:
     """A `journal.PartitionStore`. `in_doubt` is called when an append has failed or has taken too long."""
@@ -25,6 +28,7 @@ class Term:
         self.partition = partition
         self._epoch = partition.leader_epoch
         self._in_doubt = in_doubt
+        self._began = asyncio.get_running_loop().time()
         self._appended = False
         self._ended = False
         self._waiting: dict[Committed, asyncio.TimerHandle] = {}
@@ -32,6 +36,12 @@ class Term:
     @property
     def current(self) -> bool:
         return not self._ended and self.partition.leads and self.partition.leader_epoch == self._epoch
+
+    @property
+    def overdue(self) -> bool:
+        """Whether the load has waited so long for the followers that another node may lead by now."""
+        waited = asyncio.get_running_loop().time() - self._began
+        return waited >= OVERDUE_SECONDS and self.partition.high_watermark < self.log_end_offset
 
     @property
     def log_start_offset(self) -> int:

@@ -57,6 +57,7 @@ class Shard:
 @pytest.fixture
 async def shard(monkeypatch):
     monkeypatch.setattr(term, "COMMIT_SECONDS", 300)
+    monkeypatch.setattr(term, "OVERDUE_SECONDS", 300)
     plane, tasks = DataPlane(), Tasks()
     shard = Shard(plane, HeldCopy(await plane.partition(), Row((1, 2), (1, 2), 2)), tasks)
     shard.elect(1)
@@ -99,6 +100,43 @@ async def test_a_commit_that_timed_out_counts_if_the_followers_get_it_later(shar
     with pytest.raises(CoordinatorUnavailable):
         await shard.groups.submit(COMMIT)
     assert await shard.loaded_offset() == 42
+
+
+async def test_a_leader_that_is_cut_off_does_not_keep_its_clients_waiting(shard, monkeypatch):
+    monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
+    monkeypatch.setattr(term, "OVERDUE_SECONDS", 0)
+    for command in (COMMIT, JOIN):
+        with pytest.raises(CoordinatorUnavailable):
+            await shard.groups.submit(command)
+        await shard.plane.settle()
+    shard.copy.commit()
+    await shard.plane.settle()
+    assert shard.groups.committed_offsets("g")["t"][0].offset == 42
+
+
+async def test_a_topic_that_is_made_anew_during_the_load_inherits_no_offsets(shard):
+    waiting = await shard.waiting(COMMIT)
+    shard.elect(1)
+    with pytest.raises(CoordinatorUnavailable):
+        await waiting
+    await shard.groups.topics_deleted(frozenset({"t"}))
+    for _ in range(2):
+        shard.copy.commit()
+        await shard.plane.settle()
+    assert not shard.groups.committed_offsets("g")
+
+
+async def test_a_deletion_does_not_reach_a_shard_that_arrives_after_it(shard):
+    waiting = await shard.waiting(COMMIT)
+    shard.elect(2)
+    with pytest.raises(NotCoordinator):
+        await waiting
+    forgetting = shard.groups.topics_deleted(frozenset({"t"}))
+    shard.elect(1)
+    assert await shard.loaded_offset() == 42
+    task = asyncio.ensure_future(forgetting)
+    await shard.plane.settle()
+    assert task.done() and shard.copy.log_end_offset == 1
 
 
 async def test_commits_are_refused_without_enough_replicas(shard):
