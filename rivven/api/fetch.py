@@ -95,8 +95,11 @@ class _Wanted:
 
     @property
     def moved(self) -> bool:
-        """Whether the leadership has changed since the request was checked."""
-        return self.role is not None and self.role != (self.partition.leads, self.partition.leader_epoch)
+        """Whether the leadership has changed since the request was checked, or the copy is being mended."""
+        if self.role is None:
+            return False
+        partition, log = self.partition, self.partition.log
+        return self.role != (partition.leads, partition.leader_epoch) or log.truncating or log.deleted
 
     @property
     def must_answer(self) -> bool:
@@ -240,10 +243,14 @@ class FetchHandler:
         partition = self._replicas.readable(topic, asked.partition)
         if key not in (topic, partition.topic_id):
             raise UnknownTopicOrPartition()  # It may still belong to a deleted topic of this name.
+        if not partition.leads and (partition.log.truncating or not partition.online):
+            raise NotLeaderOrFollower
         partition.check_online()
         check_leader_epoch(partition, asked.current_leader_epoch)
         if not partition.leads and not (version >= FOLLOWERS_SINCE and self._may_serve(partition, asked)):
             raise NotLeaderOrFollower
+        if self._topology and asked.fetch_offset > partition.log_end_offset and not self._topology.informed:
+            raise NotLeaderOrFollower  # The consumer may have that position from a newer leader.
         return partition
 
     def _may_serve(self, follower: Partition, asked: Any) -> bool:
@@ -321,9 +328,10 @@ class FetchHandler:
         available = 0
         for want in wanted:
             partition = want.partition
-            available += partition.log.reader.bytes_available(
-                want.offset, partition.high_watermark, min(want.max_bytes, limit)
-            )
+            if want.role is None or not want.moved:
+                available += partition.log.reader.bytes_available(
+                    want.offset, partition.high_watermark, min(want.max_bytes, limit)
+                )
             if turn.over():
                 await turn.next()
         largest = max(want.partition.log.config.max_message_bytes for want in wanted)

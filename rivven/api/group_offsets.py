@@ -36,6 +36,13 @@ NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-
 OFFSETS_AT_ONCE = 500
 """Offsets committed or removed by one command. Each is a record to write, which blocks the event loop."""
 
+_RETRIED_AS = {
+    ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode.COORDINATOR_NOT_AVAILABLE: ErrorCode.NOT_COORDINATOR,
+    ErrorCode.NOT_COORDINATOR: ErrorCode.NOT_COORDINATOR,
+}
+"""For each passing error of a group, an error of a partition after which clients repeat an OffsetFetch."""
+
 
 # -- who may ------------------------------------------------------------------------------------------------
 
@@ -269,15 +276,18 @@ def _offset(entry_type: Any, index: int, committed: CommittedOffset, code: Error
 
 
 def _refused(topics: list[Any] | None, version: int, code: ErrorCode) -> Any:
-    """v1 has no error for the whole group, so each partition carries it."""
-    if version >= 2:
+    """v1 has no error for the whole group, so each partition carries it. aiokafka never reads the group's
+    error: without one for each partition, it would find no committed offset and reset its position."""
+    each = code if version < 2 else _RETRIED_AS.get(code)
+    if each is None:
         return m.OffsetFetchResponse(error_code=code)
     return m.OffsetFetchResponse(
+        error_code=ErrorCode.NONE if version < 2 else code,
         topics=[
             _FetchedTopic(
                 name=topic.name,
-                partitions=[_offset(_Fetched, index, NO_OFFSET, code) for index in topic.partition_indexes],
+                partitions=[_offset(_Fetched, index, NO_OFFSET, each) for index in topic.partition_indexes],
             )
             for topic in topics or ()
-        ]
+        ],
     )

@@ -213,7 +213,7 @@ class GroupHandlers:
         try:
             reply: SyncReply = await self._coordinator.submit(command)
         except RivvenError as error:
-            return m.SyncGroupResponse(error_code=error.code)
+            return m.SyncGroupResponse(error_code=_for_member(error.code))
         return m.SyncGroupResponse(
             error_code=reply.error,
             protocol_type=reply.protocol_type,
@@ -228,7 +228,7 @@ class GroupHandlers:
         try:
             return m.HeartbeatResponse(error_code=await self._coordinator.submit(command))
         except RivvenError as error:
-            return m.HeartbeatResponse(error_code=error.code)
+            return m.HeartbeatResponse(error_code=_for_member(error.code))
 
     async def leave_group(self, context: RequestContext, request: Any) -> Any:
         """v0-2 name one member and get a top-level error. Later versions get an entry per member."""
@@ -254,6 +254,11 @@ class GroupHandlers:
                 for (member_id, instance_id), error in zip(leaving, errors, strict=True)
             ]
         )
+
+
+def _for_member(code: ErrorCode) -> ErrorCode:
+    """Kafka never tells Heartbeat or SyncGroup that it is loading, so clients take that for a fatal error."""
+    return ErrorCode.COORDINATOR_NOT_AVAILABLE if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code
 
 
 class GroupAdminHandlers:

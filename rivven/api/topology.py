@@ -125,17 +125,17 @@ class Topology:
 
     def nearer_than_this(self, rack: str, listener: ListenerInfo) -> list[int]:
         """The nodes in a client's rack, unless this one is there too."""
-        if not self._informed or self.own_endpoint(listener).rack == rack:
+        if not self.informed or self.own_endpoint(listener).rack == rack:
             return []
         return [node.node_id for node in self.brokers(listener).endpoints.values() if node.rack == rack]
 
     def follows_closely(self, partition: Partition) -> bool:
         """Whether a synced follower still gets new records, so that its consumers are not left behind."""
         row = partition.row
-        return row is not None and self._informed and row.leader not in (NO_LEADER, self.node_id)
+        return row is not None and self.informed and row.leader not in (NO_LEADER, self.node_id)
 
     @property
-    def _informed(self) -> bool:
+    def informed(self) -> bool:
         """A node that is cut off from the voters cannot know who is still synced."""
         return self.membership is not None and self.membership.leased
 

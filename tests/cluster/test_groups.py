@@ -1,10 +1,12 @@
 """Consumer groups move with the leadership of their partition, and their members do not notice."""
 
+import aiokafka
 import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from rivven.errors import ErrorCode as E
+from rivven.groups.sharding import shard_of
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.cluster.served import coordinator, in_racks, write
@@ -61,6 +63,30 @@ def test_a_group_is_at_exactly_one_node(cluster):
     admin.delete_topics([topic])[topic].result(60)
     with cluster.client(own) as client:
         cluster.until(lambda: client.committed(group, topic).committed_offset == -1, "forgotten offsets")
+
+
+def move_coordinator(cluster, group):
+    """All nodes keep running, so the old coordinator still answers."""
+    name, move, elect = "__consumer_offsets", m.AlterPartitionReassignmentsRequest, m.ElectLeadersRequest
+    old, index = coordinator(cluster, group), shard_of(group, len(cluster.partitions(name)))
+    target = move.ReassignablePartition(partition_index=index, replicas=[*{1, 2, 3} - {old}, old])
+    with cluster.client(old) as client:
+        moved = move.ReassignableTopic(name=name, partitions=[target])
+        client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, move(topics=[moved]))
+        elected = elect.TopicPartitions(topic=name, partitions=[index])
+        client.call(ApiKey.ELECT_LEADERS, 2, elect(topic_partitions=[elected]))
+    cluster.until(lambda: coordinator(cluster, group) != old, "another coordinator")
+
+
+async def test_aiokafka_finds_its_offset_after_the_coordinator_has_moved(cluster):
+    partition, group = aiokafka.TopicPartition(cluster.create_topic(), 0), fresh()
+    settings = cluster.connection().aiokafka()
+    async with aiokafka.AIOKafkaConsumer(group_id=group, enable_auto_commit=False, **settings) as consumer:
+        with cluster.client(coordinator(cluster, group)) as client:
+            assert client.commit(group, partition.topic, 7) == 0
+        assert await consumer.committed(partition) == 7
+        move_coordinator(cluster, group)
+        assert await consumer.committed(partition) == 7
 
 
 @pytest.mark.slow_variants

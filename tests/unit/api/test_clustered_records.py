@@ -129,6 +129,21 @@ async def test_a_follower_sends_back_to_the_leader_whatever_it_is_not_sure_of(se
     assert {entry.error_code for entry in (*refused, await served.fetch(0))} == {E.NOT_LEADER_OR_FOLLOWER}
 
 
+async def test_a_leader_without_a_lease_does_not_know_where_the_log_ends(served, node):
+    served.copy.commit()
+    node.membership.leased = False
+    assert [(await served.fetch(offset)).error_code for offset in (3, 4)] == [0, E.NOT_LEADER_OR_FOLLOWER]
+
+
+async def test_a_former_leader_that_cuts_its_log_reports_no_storage_error(served):
+    served.copy.commit()
+    parked = await served.waiting(served.fetch(0, max_wait_ms=300_000, min_bytes=100_000))
+    served.copy.take(replace(served.copy.row, leader=2))
+    served.copy.log.truncating = True
+    for entry in (await parked, await served.fetch(0, 10), await served.fetch(0)):
+        assert entry.error_code == E.NOT_LEADER_OR_FOLLOWER
+
+
 def numbered(sequence):
     return batch_of(b"x", producer_id=5_000, producer_epoch=0, base_sequence=sequence)
 

@@ -175,9 +175,18 @@ async def test_fetch_while_loading() -> None:
     loading = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     code, entries = await fetch(world, 1, "g", {"t": [0]})
     assert code == 0 and entries["t", 0].error_code == loading
+    code, entries = await fetch(world, 3, "g", {"t": [0]})
+    assert code == entries["t", 0].error_code == loading
     assert await fetch(world, 7, "g", None) == (loading, {})
     assert await fetch(world, 9, "g", None) == (loading, {})
     await tasks.cancel_all()
+
+
+async def test_partitions_of_an_unavailable_group_have_an_error_that_aiokafka_retries(world) -> None:
+    await world.coordinator.close()
+    code, entries = await fetch(world, 3, "g", {"t": [0]})
+    assert code == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert entries["t", 0].error_code == ErrorCode.NOT_COORDINATOR
 
 
 def deletion(group: str, topics: dict[str, list[int]]) -> Any:

@@ -284,6 +284,9 @@ async def test_before_the_shards_are_loaded_clients_are_told_to_wait() -> None:
     for request, version in (
         (m.SyncGroupRequest(group_id="g", protocol_type="", protocol_name=""), 5),
         (m.HeartbeatRequest(group_id="g"), 4),
+    ):
+        assert (await world.call(version, request)).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    for request, version in (
         (m.LeaveGroupRequest(group_id="g"), 5),
         (m.ListGroupsRequest(), 5),
         (m.OffsetDeleteRequest(group_id="g"), 0),
