@@ -16,6 +16,7 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.first_batches import FirstBatches
 from rivven.api.rules import Split
+from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.replicas import Replicas
@@ -101,6 +102,7 @@ class ProduceHandler:
     ) -> None:
         self._topology = topology
         self._first_batches = FirstBatches()
+        self._gaps = SequenceGaps()
         self._limits = limits if limits.any else None
         self._produced = produced
         self._replicas = replicas
@@ -227,6 +229,8 @@ class ProduceHandler:
         try:
             appended = partition.append(records, header, context.now_ms)
         except RivvenError as error:
+            if self._topology is not None:
+                error = self._gaps.answer(error, partition, header, context.now_ms)
             self._refuse(context, pending, entry, acks, error)
             return
         self._produced(header.record_count, len(records))

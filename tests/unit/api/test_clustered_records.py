@@ -155,6 +155,13 @@ async def test_a_refused_first_batch_is_not_overtaken(served):
     assert [(await served.produce(numbered(number))).base_offset for number in (1, 0, 1)] == [-1, 3, 4]
 
 
+async def test_a_gap_in_the_sequence_is_told_only_if_it_lasts(served, monkeypatch):
+    codes = [(await served.produce(numbered(number))).error_code for number in (0, 2, 0, 1, 2, 4)]
+    assert codes == [0, E.NOT_LEADER_OR_FOLLOWER, 0, 0, 0, E.NOT_LEADER_OR_FOLLOWER]
+    monkeypatch.setattr("rivven.api.sequence_gaps.PATIENCE_MS", 0)
+    assert (await served.produce(numbered(4))).error_code == E.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 async def test_a_first_batch_that_never_returns_does_not_stop_its_producer(served):
     served.copy.leads = False
     for batch in (numbered(0), None, memoryview(bytes(100))):
