@@ -31,6 +31,8 @@ def main() -> None:
         "fixture",
         "command_line",
         "event_loops",
+        "cluster",
+        "cluster_scale",
     ]
     parser.add_argument("scenario", nargs="*", help=f"what to run, by default all of {', '.join(names)}")
     parser.add_argument("--seconds", type=float, default=SECONDS, help="length of one measurement")

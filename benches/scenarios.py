@@ -15,7 +15,7 @@ from typing import TypeVar
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
-from benches import clients, fixture, measures, record_checks
+from benches import clients, fixture, measures, record_checks, replication
 from benches.brokers import RELAXED, Measured, Minimal, Rivven, Tansu, tansu_binary
 from benches.command_line import command_line
 from benches.compare import ROOT, Candidate, compare
@@ -79,6 +79,21 @@ class Scenarios:
     def clients(self) -> None:
         """Python programs on `rivven_client`, confluent-kafka and aiokafka."""
         clients.run(self._report)
+
+    def cluster(self) -> None:
+        """Three copies on three nodes, beside Apache Kafka."""
+        if self._can_cluster():
+            replication.beside_kafka(self._report, self._directory / "cluster", self._seconds)
+
+    def cluster_scale(self) -> None:
+        """10,000 partitions with three copies."""
+        if self._can_cluster():
+            replication.at_scale(self._report, self._directory / "cluster-scale", self._seconds)
+
+    def _can_cluster(self) -> bool:
+        if not (built := importlib.util.find_spec("rivven_raft") is not None):
+            print("no cluster is measured: the Raft engine is not built (it needs cargo)")
+        return built
 
     def fixture(self) -> None:
         """How long a test waits for a broker of its own."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -160,6 +161,21 @@ class JavaPrograms:
         """What the script of that class would run, for a shell that looks for the script."""
         return _java(self._tools, main, self._tools_archive.mapped())
 
+    def server_command(self, main: str) -> list[str]:
+        """For measurements: a broker gets the heap, collector and compiler of Kafka's own start script."""
+        if main != "kafka.Kafka":
+            return self.tool_command(main)
+        collector = ["-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
+        return ["java", "-Xms1G", "-Xmx1G", *collector, "-cp", self._tools, main]
+
+    @property
+    def kafka_version(self) -> str:
+        return re.findall(r"kafka-clients-([\d.]+)\.jar", self._tools)[0]
+
+    def line_producer(self) -> list[str]:
+        """The command of `LineProducer.java`. It has no time limit, and ends with its input."""
+        return _java(self._client, "LineProducer", self._client_archive.mapped())[2:]
+
     def run_file(self, source: Path, directory: Path) -> str:
         """Compile and run a single-file program in `directory`; returns what it printed."""
         command = _java(self._client, str(source), self._client_archive.mapped())
@@ -194,7 +210,7 @@ def node_programs() -> tuple[NodePrograms | None, str]:
 
 
 JAVA_PROGRAM = "target/interop.jar"  # a class archive takes no directory of classes
-JAVA_SOURCES = ("InteropClient.java", "OpaqueToken.java")
+JAVA_SOURCES = ("InteropClient.java", "LineProducer.java", "OpaqueToken.java")
 
 
 def java_programs() -> tuple[JavaPrograms | None, str]:

@@ -1,4 +1,4 @@
-"""One node of Apache Kafka from Maven Central, for what has to work with it as well.
+"""Nodes of Apache Kafka from Maven Central, for what has to work with it as well, and for comparisons.
 
 Driver. In KRaft mode, plaintext on 127.0.0.1; `command` runs one of its main classes
 (`JavaPrograms.tool_command`).
@@ -20,60 +20,80 @@ START_SECONDS_MAX = 60.0
 
 
 class ApacheKafka:
-    """A context manager; the node and its data end with it."""
+    """A context manager; the nodes end with it. Each of them is a broker and a controller."""
 
-    def __init__(self, directory: Path, command: Callable[[str], list[str]]) -> None:
+    def __init__(self, directory: Path, command: Callable[[str], list[str]], size: int = 1) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._command = command
-        self.bootstrap = f"127.0.0.1:{free_port()}"
-        self._process: subprocess.Popen[bytes] | None = None
+        self.addresses = {node: f"127.0.0.1:{free_port()}" for node in range(1, size + 1)}
+        self._controllers = {node: f"127.0.0.1:{free_port()}" for node in self.addresses}
+        self.bootstrap = ",".join(self.addresses.values())
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> ApacheKafka:
-        controller = f"127.0.0.1:{free_port()}"
-        properties = self._directory / "server.properties"
+        cluster = urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        try:
+            for node in self.addresses:
+                self._configure(node)
+                self._spawn(node, "kafka.tools.StorageTool", "format", f"--cluster-id={cluster}", "--config")
+                assert self.processes[node].wait(START_SECONDS_MAX) == 0, self._tail(node)
+            self.start(*self.addresses)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for node in self.processes:
+            self.kill(node)
+
+    def start(self, *nodes: int) -> None:
+        for node in nodes:
+            self._spawn(node, "kafka.Kafka")
+        deadline = time.monotonic() + START_SECONDS_MAX * len(nodes)
+        for node in nodes:
+            while not _listens(self.addresses[node]):
+                assert self.processes[node].poll() is None and time.monotonic() < deadline, self._tail(node)
+                time.sleep(0.1)
+
+    def kill(self, node: int) -> None:
+        self.processes[node].kill()
+        self.processes[node].wait()
+
+    def _configure(self, node: int) -> None:
         settings = {
-            "node.id": 1,
+            "node.id": node,
             "process.roles": "broker,controller",
-            "controller.quorum.voters": f"1@{controller}",
+            "controller.quorum.voters": ",".join(f"{key}@{at}" for key, at in self._controllers.items()),
             "controller.listener.names": "CONTROLLER",
-            "listeners": f"PLAINTEXT://{self.bootstrap},CONTROLLER://{controller}",
+            "listeners": f"PLAINTEXT://{self.addresses[node]},CONTROLLER://{self._controllers[node]}",
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
-            "log.dirs": self._directory / "data",
+            "log.dirs": self._directory / f"data-{node}",
             "offsets.topic.replication.factor": 1,
             "offsets.topic.num.partitions": 4,
             "transaction.state.log.replication.factor": 1,
             "transaction.state.log.min.isr": 1,
             "transaction.state.log.num.partitions": 4,
             "group.initial.rebalance.delay.ms": 0,
+            # The pages of a deleted topic must not be written back during the next measurement.
+            "log.segment.delete.delay.ms": 100,
         }
-        properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-        cluster = urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        formatting = ["format", "--cluster-id", cluster, "--config", str(properties)]
-        with (self._directory / "kafka.log").open("wb") as log:
-            subprocess.run(
-                [*self._command("kafka.tools.StorageTool"), *formatting],
-                stdout=log,
-                stderr=log,
-                check=True,
-                timeout=START_SECONDS_MAX,
-            )
-            command = self._command("kafka.Kafka")
-            command = command[2:] if command[0] == "timeout" else command  # it lasts as long as its tests
-            self._process = subprocess.Popen([*command, str(properties)], stdout=log, stderr=log)
-        host, _, port = self.bootstrap.rpartition(":")
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while True:
-            try:
-                socket.create_connection((host, int(port)), 1).close()
-                return self
-            except OSError:
-                if self._process.poll() is not None or time.monotonic() > deadline:
-                    self.__exit__()
-                    raise AssertionError((self._directory / "kafka.log").read_text()[-4000:]) from None
-                time.sleep(0.1)
+        text = "".join(f"{name}={value}\n" for name, value in settings.items())
+        (self._directory / f"{node}.properties").write_text(text)
 
-    def __exit__(self, *_: object) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
+    def _spawn(self, node: int, main: str, *arguments: str) -> None:
+        command = [*self._command(main), *arguments, str(self._directory / f"{node}.properties")]
+        command = command[2:] if command[0] == "timeout" else command  # it lasts as long as its tests
+        with (self._directory / f"{node}.log").open("ab") as log:
+            self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def _tail(self, node: int) -> str:
+        return (self._directory / f"{node}.log").read_text()[-4000:]
+
+
+def _listens(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        return probe.connect_ex((host, int(port))) == 0

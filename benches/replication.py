@@ -1,0 +1,170 @@
+"""Three nodes with three copies beside Apache Kafka, and with 10,000 partitions."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+from benches import measures
+from benches.clusters import Nodes, kafka_nodes, rivven_nodes
+from benches.librdkafka import produce_for
+from benches.report import Report
+from tests.interop.programs import java_programs
+
+GROUP, SCALE_GROUP = "cluster", "cluster, many partitions"
+RECORD_BYTES = 1024
+QUEUE_KBYTES = 32_768  # What the client still holds at the end makes a measurement longer.
+WARM_BYTES = 2 << 30
+
+
+class Candidate(NamedTuple):
+    """One kind of topic on one cluster."""
+
+    name: str
+    nodes: Nodes
+    copies: int = 3
+    config: Mapping[str, str] = {}
+
+    def throughput(self, partitions: int, seconds: float) -> tuple[float, float]:
+        """MB/s, and the processor milliseconds of all nodes for one MB."""
+        nodes = self.nodes
+        conf = nodes.connection.librdkafka(queue_buffering_max_kbytes=QUEUE_KBYTES)
+        with nodes.topic(partitions, self.copies, self.config) as topic:
+            measures.warm_memory(min(WARM_BYTES, int(seconds * 1e9)))
+            before = nodes.processor_seconds()
+            records, elapsed = produce_for(
+                conf, topic, partitions=partitions, record_bytes=RECORD_BYTES, seconds=seconds
+            )
+            spent = nodes.processor_seconds() - before
+            if sum(nodes.write(topic, index) for index in range(partitions)) < records:
+                raise RuntimeError(f"{self.name} has refused records")
+        megabytes = records * RECORD_BYTES / 1e6
+        return megabytes / elapsed, spent * 1000 / megabytes
+
+    def latency(self, seconds: float) -> tuple[float, float]:
+        with self.nodes.topic(1, self.copies, self.config) as topic:
+            found = measures.client_latency(self.nodes.connection, topic, seconds)
+        return found.p50 / 1000, found.p99 / 1000
+
+
+def beside_kafka(report: Report, directory: Path, seconds: float, rounds: int = 3) -> None:
+    java, reason = java_programs()
+    with rivven_nodes(directory / "rivven") as (rivven, _):
+        _idle(report, GROUP, rivven, seconds, "< 80")
+        candidates = [Candidate("Rivven", rivven), Candidate("Rivven, one copy", rivven, 1)]
+        with ExitStack() as stack:
+            if java is None:
+                report.note(f"cluster: Apache Kafka was not measured, because {reason}")
+            else:
+                kafka = stack.enter_context(kafka_nodes(directory / "kafka", java))
+                candidates += [
+                    Candidate(f"{kafka.name}, defaults", kafka),
+                    Candidate(f"{kafka.name}, synced", kafka, config={"flush.messages": "1"}),
+                ]
+                time.sleep(seconds)
+                _idle(report, GROUP, kafka, seconds)
+                for candidate in candidates[2:]:  # The JVM compiles what it has run often.
+                    candidate.throughput(6, 4 * seconds)
+                    for _ in range(2):
+                        candidate.latency(2 * seconds)
+                report.note(
+                    f"cluster: medians of {rounds} interleaved rounds with acks=all, nodes and client on"
+                    " one machine and one disk. Rivven syncs each copy, and its nodes use TLS. Kafka's"
+                    " do not; it is warmed up, and syncs only with flush.messages=1 (synced)"
+                )
+            _compare(report, candidates, seconds, rounds)
+            if java is not None:
+                _fail_over(report, kafka, 1)
+        _fail_over(report, rivven, rounds, "<= 3")
+
+
+def _compare(report: Report, candidates: list[Candidate], seconds: float, rounds: int) -> None:
+    def interleaved(measure: Callable[[Candidate], tuple[float, float]]) -> Any:
+        found: dict[str, list[tuple[float, float]]] = {candidate.name: [] for candidate in candidates}
+        for number in range(rounds):
+            for candidate in reversed(candidates) if number % 2 else candidates:
+                found[candidate.name].append(measure(candidate))
+                time.sleep(measures.SETTLE_SECONDS)
+        return ({name: [row[column] for row in rows] for name, rows in found.items()} for column in (0, 1))
+
+    def add(case: str, found: dict[str, list[float]], unit: str, bases: list[Candidate], target: str) -> None:
+        for name, values in found.items():
+            report.add(GROUP, name, case, median(values), unit)
+        for base in bases:
+            ratio = measures.Pair(found[base.name], found["Rivven"]).ratio()
+            report.add(GROUP, f"Rivven / {base.name}", case, ratio, "times", target)
+
+    for partitions, shape in ((6, "1 kB, 6 partitions"), (1, "1 kB, 1 partition")):
+        speed, cost = interleaved(
+            partial(Candidate.throughput, partitions=partitions, seconds=seconds * 2 / 3)
+        )
+        add(f"produce, {shape}", speed, "MB/s", candidates[2:], ">= 1.5")
+        add(f"processor time of all nodes, {shape}", cost, "ms/MB", candidates[1:2], "<= 4")
+    p50, p99 = interleaved(partial(Candidate.latency, seconds=seconds / 2))
+    add("one record after another, p50", p50, "ms", candidates[2:], "<= 1")
+    add("one record after another, p99", p99, "ms", [], "")
+
+
+def _idle(report: Report, group: str, nodes: Nodes, seconds: float, target: str = "") -> None:
+    before = nodes.processor_seconds()
+    time.sleep(seconds)
+    share = (nodes.processor_seconds() - before) / seconds / len(nodes.addresses)
+    report.add(group, nodes.name, "idle, processor time of a node", 100 * share, "% of a core")
+    report.add(group, nodes.name, "idle, memory of the largest node", nodes.largest_megabytes(), "MB", target)
+
+
+def _fail_over(report: Report, nodes: Nodes, rounds: int, target: str = "") -> None:
+    for step, whom in ((1, "a leader"), (0, "the metadata leader")):
+        found = []
+        for _ in range(rounds):
+            with nodes.topic(3) as topic:
+                index = (nodes.metadata_leader() - 1 + step) % 3
+                began = time.perf_counter()
+                nodes.kill(index + 1)
+                nodes.write(topic, index, without=index + 1)
+                found.append(time.perf_counter() - began)
+                nodes.start(index + 1)
+                nodes.wait_whole()
+        case = f"kill -9 of {whom} to the next acknowledgement, worst of {rounds}"
+        report.add(GROUP, nodes.name, case, max(found), "s", target)
+
+
+def at_scale(report: Report, directory: Path, seconds: float, topics: int = 100) -> None:
+    """Each topic has 100 partitions with three copies, and each partition gets a record."""
+    names = [f"many-{number}" for number in range(topics)]
+
+    @contextmanager
+    def timed(case: str) -> Iterator[None]:
+        began = time.perf_counter()
+        yield
+        report.add(SCALE_GROUP, "Rivven", case, time.perf_counter() - began, "s")
+
+    with rivven_nodes(directory) as (nodes, cluster):
+        with timed(f"creating {100 * topics:,} partitions with three copies"):
+            nodes.create(names, 100)
+        with timed("first record in every partition"):
+            nodes.write_everywhere(names, 100)
+        nodes.wait_whole()
+        time.sleep(seconds)
+        _idle(report, SCALE_GROUP, nodes, 2 * seconds)
+        p50, _ = Candidate("Rivven", nodes).latency(seconds / 2)
+        report.add(SCALE_GROUP, "Rivven", "one record after another, p50", p50, "ms")
+        victim = nodes.metadata_leader()
+        with timed("kill -9 of the metadata leader to a new record in every partition"):
+            with timed("kill -9 of the metadata leader to a new record in its last topic"):
+                nodes.kill(victim)
+                nodes.write(names[-1], victim - 1, without=victim)
+            nodes.write_everywhere(names, 100, without=victim)
+        with timed("start after the kill until all copies are synced"):
+            cluster[victim].spawn()
+            nodes.wait_whole(via=victim % 3 + 1)
+        cluster[victim].wait_until_ready()
+        with timed("stop and start of another node until all copies are synced"):
+            cluster[victim % 3 + 1].stop()
+            cluster[victim % 3 + 1].spawn()
+            nodes.wait_whole(via=victim)
