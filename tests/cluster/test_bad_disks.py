@@ -1,0 +1,110 @@
+"""One node's disk is full, slow or dead under load. The other two go on, and nothing is lost."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from tests.cluster.workload import SPREAD, Workload, roles, three_racks
+from tests.shipped.file_systems import failing_ext4, fill, small_ext4
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
+
+ROLES = ("metadata leader", "leader", "follower")
+
+# Each sync waits for as many seconds as the file `delay` says, or until that file is gone.
+SLOW_SYNCS = """
+import os, time
+from contextlib import suppress
+from pathlib import Path
+from rivven.log.files import OsFiles
+
+def slowed(sync):
+    def call(*arguments):
+        began = time.monotonic()
+        with suppress(FileNotFoundError, ValueError):
+            while time.monotonic() < began + float(Path("delay").read_text()):
+                time.sleep(0.05)
+        return sync(*arguments)
+    return call
+
+os.fsync, os.fdatasync, OsFiles.sync_all = map(slowed, (os.fsync, os.fdatasync, OsFiles.sync_all))
+"""
+
+
+@contextmanager
+def on_own_disks(directory, file_system):
+    cluster = three_racks(directory, settings={"log.dir.reserve.bytes": 0})
+    with ExitStack() as disks:
+        for node in cluster.nodes.values():
+            data = disks.enter_context(file_system(node.directory / "disk", 96)) / "data"
+            if node.data.exists():
+                shutil.move(node.data, data)
+            node.data = data
+            node.change(data_dir=str(data))
+        with cluster:
+            yield cluster
+
+
+@contextmanager
+def under_load(cluster, role, java=None):
+    """Yield the load, the node that has this role, and the ids of the others."""
+    others = roles(cluster)
+    victim = others.pop(0 if role == "metadata leader" else 1)
+    replicas = [(*others, victim), (*reversed(others), victim)] if role == "follower" else SPREAD
+    with Workload(cluster, java, replicas=replicas) as load:
+        load.burst()
+        yield load, cluster[victim], others
+
+
+def goes_on_with(load, others):
+    load.wait_synced(others)
+    load.wait_served(others)
+    with load.cluster.client(others[0]) as client:
+        load.cluster.until(lambda: client.try_create_topic("meanwhile").error_code in (0, 36), "a new topic")
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("role", ROLES)
+def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, java, role):
+    with (
+        on_own_disks(tmp_path, small_ext4) as cluster,
+        under_load(cluster, role, java) as (load, node, others),
+    ):
+        ballast = node.data.with_name("ballast")
+        load.wait_synced(others, lambda: fill(ballast))  # The node frees a reserve, which is taken too.
+        goes_on_with(load, others)
+        load.wait_for_producers()
+        ballast.unlink()
+        load.check()
+        assert node.running
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("role", ROLES)
+def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role):
+    cluster = three_racks(tmp_path)
+    for node_id in cluster.nodes:
+        cluster.patch(node_id, SLOW_SYNCS)
+    with cluster, under_load(cluster, role) as (load, node, others):
+        delay = node.directory / "delay"
+        delay.write_text("0.2")
+        load.wait_for_producers()
+        delay.write_text("inf")
+        goes_on_with(load, others)
+        delay.unlink()
+        load.check()
+        assert node.running
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("role", ROLES)
+def test_the_others_go_on_without_a_node_whose_disk_has_died(tmp_path, role):
+    with on_own_disks(tmp_path, failing_ext4) as cluster, under_load(cluster, role) as (load, node, others):
+        fill(node.directory / "disk-place" / "ballast")
+        goes_on_with(load, others)
+        load.wait_for_producers()
+        node.kill()
+        load.check()

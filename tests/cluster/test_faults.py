@@ -1,0 +1,116 @@
+"""Nodes are killed, frozen and stopped under librdkafka, aiokafka, Java and a consumer group.
+
+A series has each of the ten faults once, on a cluster of its own. Its seed chooses their order, the victims
+and the moments. Odd seeds add encryption at rest and TLS for clients. `RIVVEN_CLUSTER_ROUNDS` sets the number
+of rounds in all: 10 in `make test`, 100 in `make nightly`.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import random
+import signal
+import time
+
+import pytest
+
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from tests.cluster.workload import SPREAD, Workload, roles, three_racks
+
+pytestmark = [pytest.mark.cluster, pytest.mark.durability]
+
+ROUNDS = int(os.environ.get("RIVVEN_CLUSTER_ROUNDS", "10"))
+ENCRYPTED = {"protocol": "sasl_ssl", "storage": {"encryption": {"enabled": True}}}
+
+
+def kill(load, *victims):
+    for node in victims:
+        load.cluster[node].signal(signal.SIGKILL)
+    for node in victims:
+        load.cluster[node].wait()
+    if len(victims) == 1:
+        load.wait_for_producers()
+
+
+def kill_and_start_at_once(load, victim):
+    load.cluster[victim].kill()
+
+
+def kill_with_a_follower_behind(load, victim, follower):
+    """The leader dies with records that only one of its followers has."""
+    load.cluster[follower].signal(signal.SIGSTOP)
+    time.sleep(0.5)
+    kill(load, victim, follower)
+    load.cluster.start(follower)
+    load.wait_served()
+
+
+def freeze(load, victim):
+    """The node wakes up with requests in its sockets, and believes that it still leads."""
+    load.cluster[victim].signal(signal.SIGSTOP)
+    try:
+        load.wait_served(load.cluster.nodes.keys() - {victim})
+    finally:
+        load.cluster[victim].signal(signal.SIGCONT)
+
+
+def stop(load, victim):
+    assert load.cluster[victim].stop() == 0
+    load.wait_for_producers()
+
+
+def faults(chance, controller, *others):
+    """Every node leads a partition. `controller` leads the metadata too."""
+    nodes = [controller, *others]
+    return [
+        (kill, chance.choice(others)),
+        (kill, controller),
+        (kill, *chance.sample(nodes, 2)),
+        (kill, *nodes),
+        (kill_and_start_at_once, chance.choice(nodes)),
+        (kill_with_a_follower_behind, *chance.sample(nodes, 2)),
+        (freeze, chance.choice(others)),
+        (freeze, controller),
+        (stop, chance.choice(others)),
+        (stop, controller),
+    ]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", range(math.ceil(ROUNDS / 10)))
+def test_ten_faults_lose_nothing(tmp_path, java, seed):
+    chance = random.Random(seed)
+    cluster = three_racks(tmp_path, **(ENCRYPTED if seed % 2 else {}))
+    with cluster, Workload(cluster, java, seed=seed) as load:
+        for number in chance.sample(range(10), 10):
+            load.prefer_leaders()
+            fault, *victims = faults(chance, *roles(cluster))[number]
+            load.burst()
+            print(time.strftime("%X"), fault.__name__, victims, f"after {load.ledger.acknowledged} records")
+            fault(load, *victims)
+            ended = cluster.nodes.keys() - cluster.running
+            assert ended <= (set() if fault is freeze else set(victims)), "a node ended by itself"
+            cluster.start()
+            load.check()
+            assert len(cluster.running) == 3
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+def test_leaders_that_move_in_a_burst_double_nothing(tmp_path, java):
+    """Producers hear of a new leader at about the moment at which it does so itself."""
+    asked = m.AlterPartitionReassignmentsRequest
+    with three_racks(tmp_path) as cluster, Workload(cluster, java) as load, cluster.client() as client:
+        for turn in range(1, 41):
+            rows = [
+                asked.ReassignablePartition(partition_index=index, replicas=list(SPREAD[(index + turn) % 3]))
+                for index in load.partitions
+            ]
+            topic = asked.ReassignableTopic(name=load.topic, partitions=rows)
+            client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, asked(topics=[topic]))
+            load.burst()
+            load.prefer_leaders()
+        load.check()
+        assert all(row.leader_epoch >= 20 for row in cluster.partitions(load.topic))
