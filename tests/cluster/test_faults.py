@@ -18,6 +18,7 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.cluster.workload import SPREAD, Workload, roles, three_racks
+from tests.conformance.client import batch
 
 pytestmark = [pytest.mark.cluster, pytest.mark.durability]
 
@@ -114,3 +115,19 @@ def test_leaders_that_move_in_a_burst_double_nothing(tmp_path, java):
             load.prefer_leaders()
         load.check()
         assert all(row.leader_epoch >= 20 for row in cluster.partitions(load.topic))
+
+
+@pytest.mark.slow
+def test_a_new_leader_knows_the_last_five_batches_of_the_former_after_newer_ones(tmp_path):
+    def offsets(node, sequences):
+        with cluster.client(node) as client:
+            cluster.until(lambda: not client.list_offset(topic, -1).error_code, f"node {node} to lead")
+            batches = (batch(b"x", producer_id=7, producer_epoch=0, base_sequence=n) for n in sequences)
+            return [client.produce(topic, each).base_offset for each in batches]
+
+    with three_racks(tmp_path) as cluster:
+        topic = cluster.create_topic(replicas=[(2, 3, 1)])
+        assert offsets(2, range(6)) == [*range(6)]
+        cluster[2].kill()
+        assert offsets(3, range(6, 12)) == [*range(6, 12)]
+        assert offsets(3, [*range(6), 12]) == [-1, *range(1, 6), 12]

@@ -12,6 +12,7 @@ from rivven.cluster.replication.leading import Leadership
 from rivven.cluster.waiting import Committed, CommitWaiters
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.log.partition_log import PartitionLog
+from rivven.log.producers import ProducerEntry, SequenceRefused
 from rivven.log.store import LogStore
 from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader
@@ -38,6 +39,7 @@ class Replica(Partition):
     """It has no role until a keeper gives it one."""
 
     __slots__ = (
+        "_inherited",
         "_store_waiters",
         "busy",
         "disputed",
@@ -65,6 +67,8 @@ class Replica(Partition):
         self.disputed = False
         """It is offline because it may hold committed records that the cluster has lost. It is kept."""
         self._store_waiters: CommitWaiters | None = None
+        self._inherited: dict[int, ProducerEntry] = {}
+        """The last batches that former leaders took from the producers that have written here since."""
 
     def __str__(self) -> str:
         return f"{self.topic_name}-{self.index}"
@@ -88,6 +92,7 @@ class Replica(Partition):
     def resign(self) -> None:
         """End the role. What was appended and is not committed may or may not survive."""
         self.leadership, self.leads = None, False
+        self._inherited.clear()
         self.log.leading_epoch, self.log.copied_end, self.log.written_listener = -1, None, None
         for waiters in (self._store_waiters, self._commit_waiters):
             if waiters:
@@ -144,7 +149,24 @@ class Replica(Partition):
         if log.leader_epoch != log.leading_epoch:
             log.usable()  # opening it may move its end past a range that was given up
             log.begin_epoch(log.leading_epoch, log.log_end_offset)
-        return log.writer.append(batch, header, now_ms, internal=internal)
+        known = log.usable().producers.get(header.producer_id) if header.producer_id >= 0 else None
+        if known and known.batches and known.batches[-1].last_offset < self.epoch_start:
+            self._inherited[header.producer_id] = known
+        try:
+            return log.writer.append(batch, header, now_ms, internal=internal)
+        except SequenceRefused as error:
+            if error.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER and (found := self._repeated(header)):
+                return found
+            raise
+
+    def _repeated(self, header: BatchHeader) -> Appended | None:
+        """Java has five batches in flight for each connection. It may send new ones here before it repeats
+        those that the former leader left unanswered, and by then the log has forgotten these."""
+        old, numbers = self._inherited.get(header.producer_id), (header.base_sequence, header.last_sequence)
+        for sent in old.batches if old and old.epoch == header.producer_epoch else ():
+            if (sent.first_sequence, sent.last_sequence) == numbers and sent.last_offset < self.epoch_start:
+                return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
+        return None
 
     def when_committed(self, last_offset: int, callback: Committed) -> None:
         if self.leads:
