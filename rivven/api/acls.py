@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
 from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, named
-from rivven.cluster.metadata.commands import CreateAcls, RemoveAcls
+from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import TimeSlice, this_turn
@@ -126,6 +126,11 @@ class AclHandlers:
         """Remove the rules each filter matches and name them."""
         try:
             self._check_enabled()
+            if self._metadata.image.nodes.by_id:
+                # A command that changes nothing brings this node up to date. A rule that it has not heard of
+                # would stay, although the answer says that none is left.
+                await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
+                await this_turn().after_command()
         except RivvenError as error:
             return _delete_failed(request, 0, error.code)
         response, turn = m.DeleteAclsResponse(), this_turn()

@@ -163,3 +163,11 @@ async def test_rules_that_change_nothing_still_give_the_loop_back(world: World, 
         turns += 1
         await asyncio.sleep(0)
     assert all(creating.result()) and turns >= 100
+
+
+async def test_a_node_that_may_be_behind_does_not_say_that_no_rule_matches(node) -> None:
+    request = m.DeleteAclsRequest(filters=[asked()])
+    await create(node, rule())
+    assert len((await node.call(DELETE, 3, request)).filter_results[0].matching_acls) == 1
+    node.lose_quorum(ErrorCode.NOT_CONTROLLER)
+    assert (await node.call(DELETE, 3, request)).filter_results[0].error_code == ErrorCode.NOT_CONTROLLER
