@@ -109,6 +109,10 @@ class Cluster:
                 self._listen()
                 roster.use(MemberState(await self._greeter.enrol()))
             storage.open(roster.cluster_id)
+            try:
+                storage.become_member()  # Or it could found a second cluster with the same id.
+            except OSError as error:
+                raise self._storage_failure(str(error)) from None
         else:
             storage.open()
 

@@ -166,7 +166,12 @@ class Greeter:
         """Greet members that may see no reason to ask: a backup, or a node that was recovered alone."""
         roster = self._roster
         due, roster.suspects = roster.suspects.union(silent) - {self._node_id}, set()
-        await asyncio.gather(*map(self._compare, filter(None, map(roster.address_of, due))))
+        await asyncio.gather(*map(self._compare, filter(None, map(self._last_address, due))))
+
+    def _last_address(self, node_id: int) -> str | None:
+        """A backup may also be started where a replaced node was."""
+        node = self._roster.newest.nodes.get(node_id)
+        return node.address if node and not node.fingerprint else self._roster.address_of(node_id)
 
     async def _compare(self, address: str) -> None:
         """Tell a node its counter, and hear what it knows of this one."""
@@ -174,7 +179,7 @@ class Greeter:
         seen = {
             member: seen
             for member, seen in roster.state.seen.items()
-            if roster.address_of(node_of(member)) == address
+            if self._last_address(node_of(member)) == address
         }
         answer = await self._greet(address, Greeting(LEVELS, roster.state.outdated, seen), ANSWER_SECONDS)
         if answer is None:

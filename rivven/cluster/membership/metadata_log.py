@@ -223,7 +223,8 @@ class MetadataLog:
             if now > min(began + self.patience, last_led + 10 * TICK_SECONDS):
                 work.cancel()
                 return [_unknown()] * len(commands)
-        return [work.exception()] * len(commands) if work.exception() else work.result()
+        # An unexpected error is logged with its task. It says nothing about the other commands of the batch.
+        return [_unknown()] * len(commands) if work.exception() else work.result()
 
     async def _ask(self, leader: int, commands: list[Any]) -> Sequence[Any]:
         if self.runner.leads:

@@ -38,6 +38,9 @@ class Loop(asyncio.BaseEventLoop):
     def _process_events(self, events):
         pass
 
+    def _write_to_self(self):
+        pass
+
     def call_soon(self, callback, *args, context=None):
         return super().call_soon(self.gate, callback, args, context=context)
 

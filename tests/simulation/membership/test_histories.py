@@ -7,11 +7,12 @@ from collections import Counter
 
 import pytest
 
+from rivven.cluster.membership.member_file import MemberFile
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.placement import DrainNode, RemoveNode, ReplaceNode
 from rivven.testing.files import Fault
 from tests.simulation.membership.machines import Disk
-from tests.simulation.membership.world import RECORDS, Violation, World
+from tests.simulation.membership.world import RECORDS, Violation, World, nothing
 
 pytestmark = pytest.mark.cluster
 
@@ -101,7 +102,8 @@ class History:
                 self.heal()
 
     async def insist(self, command):
-        for _ in range(100):
+        end = self.world.loop.now + 60
+        while self.world.loop.now < end:
             if (host := self.any_host()).ready:
                 reply = await host.submit(command)
                 self.world.note(f"{command} at {host.id}: {reply}")
@@ -183,7 +185,10 @@ class History:
 def simulate(seed):
     world = World(seed)
     try:
-        world.run(lambda world: History(world).run())
+        with pytest.MonkeyPatch.context() as patch:
+            if seed % 2:  # Then nodes that were away get snapshots.
+                patch.setattr("rivven.machine.local_journal.COMPACTION_BYTES_MIN", 1)
+            world.run(lambda world: History(world).run())
     except Violation as violation:
         raise Violation(f"seed {seed}: {violation}") from None
     return world.counts + Counter(acknowledged=len(world.acknowledged), records=world.records)
@@ -195,3 +200,33 @@ def test_histories(seeds):
     counts = sum(map(simulate, range(seeds)), Counter())
     print(dict(counts))
     assert counts["acknowledged"] and counts["records"]
+
+
+async def never_written(file):
+    if file.state.counter > 1:
+        file.durable_counter = file.state.counter
+    else:
+        await SAVE(file)
+
+
+SAVE = MemberFile.save
+BROKEN = {
+    "a backup serves": ("membership.service.NodeMembership._count", nothing, 4),
+    "sound node . ended.*outdated": ("membership.member_file.MemberFile.save", never_written, 0),
+    "an old image": ("membership.service.NodeMembership.catch_up", nothing, 0),
+    "fenced and has a lease": ("membership.heartbeats.LEASE_SECONDS", 10, 0),
+    "never succeeds": ("membership.metadata_log.RETIRING_SECONDS", 0, 0),
+}
+"""What the checks must say when a rule is broken, with a seed that showed it. Later seeds are tried too."""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("said", BROKEN)
+def test_the_checks_notice(said, monkeypatch):
+    name, broken, first = BROKEN[said]
+    monkeypatch.setattr(f"rivven.cluster.{name}", broken)
+    with pytest.raises(Violation, match=said) as noticed:
+        for seed in range(first, first + 25):
+            simulate(seed)
+    print("noticed:", noticed.value)

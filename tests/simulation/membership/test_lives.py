@@ -129,6 +129,16 @@ async def test_a_close_answers_all_commands(world):
     assert queued.exception().code is ErrorCode.NOT_CONTROLLER
 
 
+@simulated
+async def test_a_faulty_command_does_not_pass_its_exception_to_others(world):
+    [first] = await world.grow(1)
+    sound, _ = await asyncio.gather(
+        first.log.submit(SettleRows()), first.log.submit(""), return_exceptions=True
+    )
+    assert sound.code is ErrorCode.REQUEST_TIMED_OUT
+    assert "TypeError" in world.violations.pop()
+
+
 @pytest.mark.parametrize(("node_id", "path"), [(0, "quorum"), (1, "quorum"), (1, "member"), (1, "partition")])
 def test_a_dead_disk_hands_over_and_ends_the_process(node_id, path):
     async def scenario(world):
@@ -199,7 +209,9 @@ async def replacing(world):
     return first
 
 
-@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "stride", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.nightly)]
+)
 @pytest.mark.parametrize("prepare", [founding, joining, replacing])
 def test_the_power_goes_at_any_step_of_a_first_start(prepare, stride):
     async def scenario(world):
@@ -234,6 +246,44 @@ async def test_a_backup_from_when_the_founder_was_alone_ends(world):
     await world.wait(8)  # It counts past what the other node knows.
     world.cuts.clear()
     assert "outdated" in await first.ended()
+
+
+@simulated
+async def test_such_a_backup_also_ends_after_the_founder_was_replaced(world):
+    [first] = await world.grow(1)
+    backup = first.disk.copy()
+    await world.grow(3)
+    await backup_of(world, first)
+    await replace(world, first)
+    first.disk = backup
+    first.start()
+    assert "outdated" in await first.ended()
+
+
+@simulated
+async def test_of_two_equal_copies_that_start_together_one_ends(world):
+    *_, third = await world.grow(3)
+    await third.stop()
+    twin = Host(world, third.id, [])
+    twin.disk = third.disk.copy()
+    for host in (third, twin):
+        host.may_fail = True
+        host.start()
+    await world.until(lambda: not (third.up and twin.up))
+    world.hosts[third.id] = third if third.up else twin
+    await world.whole()
+
+
+@simulated
+async def test_a_node_that_has_begun_to_join_never_founds(world):
+    second = await joining(world)
+    second.disk.faults.append(Fault("open", errno.EIO, "member"))
+    second.may_fail = True
+    second.start()
+    await second.ended()
+    second.join = []
+    second.start()
+    assert "knows no other node" in await second.ended()
 
 
 @simulated
@@ -313,7 +363,9 @@ async def test_a_recovery_that_is_refused_leaves_the_node_as_it_was(world):
     await world.whole()
 
 
-@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "stride", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.nightly)]
+)
 def test_the_power_goes_at_any_step_of_a_recovery(stride):
     async def scenario(world):
         first, second = await world.grow(2)

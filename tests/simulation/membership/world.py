@@ -178,6 +178,7 @@ class World(logging.Handler):
     def __init__(self, seed=0):
         super().__init__()
         self.random, self.loop = random.Random(seed), Loop()
+        self.loop.set_exception_handler(self.unhandled)
         self.hosts, self.ports, self.settings, self.cuts = {}, {}, {}, set()
         self.counts, self.story, self.violations = Counter(), [], []
         self.acknowledged, self.refused, self.records = set(), set(), 0
@@ -218,6 +219,11 @@ class World(logging.Handler):
         if process is not None and not process.dead:
             self.note(f"node {process.host.id}: {self.format(record)}")
             self.require(not record.exc_info, self.story[-1])
+
+    def unhandled(self, _loop, context):
+        """This is not logged, because the garbage collector may report it while a later world runs."""
+        process = CURRENT.get()
+        self.require("handle" not in context or (process and process.dead), str(context))
 
     def note(self, line):
         self.story.append(f"{self.loop.now:7.2f} {line}")
