@@ -326,6 +326,7 @@ class DurableEnds:
         self._slots: dict[bytes, int] = {}
         """Keyed by the entry's first bytes, as building ten thousand UUIDs would delay a start by 50 ms."""
         self._free: list[int] = []
+        self._freed: set[int] = set()
         self._changed: tuple[int, int] | None = None
         """The part of the image that is not in the file yet."""
         self._refused = False
@@ -383,7 +384,11 @@ class DurableEnds:
 
     def removals(self) -> Job:
         """A job for the commit thread that makes all removals durable, or raises OSError."""
-        return self._saving(self._free)
+        return self._saving(self._freed)
+
+    def removals_saved(self) -> None:
+        """That job has succeeded, and nothing was removed meanwhile."""
+        self._freed.clear()
 
     def _saving(self, slots: Iterable[int]) -> Job:
         entries = {slot: bytes(self._image[slot : slot + END_ENTRY_BYTES]) for slot in slots}
@@ -404,6 +409,7 @@ class DurableEnds:
         if slot is not None:
             self._image[slot : slot + END_ENTRY_BYTES] = _FREE_END
             self._free.append(slot)
+            self._freed.add(slot)
             self._touch(slot)
 
     def take(self) -> Job | None:

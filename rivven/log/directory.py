@@ -281,6 +281,8 @@ class LogDirectory:
             raise context.refused(error) from error
         for key in deleted:
             self._deleted.pop(key, None)
+        if not self._deleted:
+            context.durable_ends.removals_saved()
 
     async def renew(self, old: PartitionLog, start: int, epochs: LeaderEpochs) -> PartitionLog:
         """Put an empty log that begins at `start` in place of a copy. Raises KAFKA_STORAGE_ERROR.

@@ -226,13 +226,14 @@ class LogWriter:
         batches: memoryview,
         fetch_offset: int,
         now_ms: int,
-        epochs: Sequence[tuple[int, int]] = (),
+        epochs: Sequence[tuple[int, int]] | None = None,
         *,
         internal: bool = False,
     ) -> int:
-        """Append the whole batches that a leader sent for `fetch_offset`, without changing a byte of them.
+        """Append the whole batches that a leader sent for `fetch_offset`, with their offsets and times.
 
         Offsets may have gaps, because the leader may have compacted. Its `epochs` say what began within them.
+        They overrule a batch's own epoch, which no checksum covers and which old versions could set back.
         The caller waits for one call of this or of `truncate_to` before the next. Raises OFFSET_OUT_OF_RANGE
         when the batches do not continue this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the
         refused one may stay. Returns the offset after the last batch.
@@ -254,8 +255,8 @@ class LogWriter:
                     queue.release()
                     await self._allow_gap(header, end, now_ms)
                 loaded = self._ending_at(end)
-                if header.leader_epoch != store.leader_epoch:
-                    self._follow_epochs(header, end, epochs)
+                if epochs or header.leader_epoch != store.leader_epoch:
+                    self._follow_epochs(batches[position:following], header, end, epochs)
                 if following < len(batches):
                     queue.gathering = True
                 stamped = header.max_timestamp if header.log_append_time else -1
@@ -273,17 +274,26 @@ class LogWriter:
             raise OffsetOutOfRange(f"the log ends at offset {self._store.log_end_offset}, not at {offset}")
         return loaded
 
-    def _follow_epochs(self, header: BatchHeader, end: int, epochs: Sequence[tuple[int, int]]) -> None:
+    def _follow_epochs(
+        self, batch: memoryview, header: BatchHeader, end: int, epochs: Sequence[tuple[int, int]] | None
+    ) -> None:
         """Begin the epoch of a batch, and those that the leader has in the gap before it."""
-        store = self._store
-        begun = [entry for entry in epochs if end <= entry[1] <= header.base_offset]
+        store, own = self._store, header.leader_epoch
+        begun = [
+            (epoch, min(start, header.base_offset))
+            for epoch, start in epochs or ()
+            if end <= start <= header.last_offset
+        ]
+        if epochs is not None:
+            own = begun[-1][0] if begun else store.epoch_for_offset(end - 1)
+            patch_offset_and_epoch(batch, header.base_offset, own)
         try:
             if begun and begun[0][1] > end > 0:
                 store.begin_epoch(store.epoch_for_offset(end - 1), end)  # drops an epoch without batches
             for epoch, start in begun:
                 store.begin_epoch(epoch, start)
-            if header.leader_epoch != store.leader_epoch:
-                store.begin_epoch(header.leader_epoch, end)
+            if own != store.leader_epoch:
+                store.begin_epoch(own, end)
         except ValueError as error:
             raise CorruptBatch(str(error)) from None
 

@@ -236,6 +236,8 @@ BROAD_CLAUSES = {
     "rivven.api.gate": "turns the unexpected into the API's own error",
     "rivven.audit.sinks": "whatever a sink raises is that sink's failure, not its thread's",
     "rivven.api.throttling": "hands every error on to the coroutine it measures",
+    "rivven.cluster.replication.backlog": "the outermost frame of a task that a node cannot do without",
+    "rivven.cluster.replication.fetcher": "the same",
     "rivven.core.file_events": "whatever ends the events, files are polled instead",
     "rivven.log.committer": "a job's failure is the job's, not the thread's",
     "rivven.log.threads": "the outermost frame of an I/O thread",

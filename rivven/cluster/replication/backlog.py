@@ -40,8 +40,11 @@ class Backlog(Generic[T]):
                 del self._items[item]
             try:
                 await self._work(items)
-            except RivvenError as error:
-                _log.debug("work on %d partitions will be tried again: %s", len(items), error)
+            except Exception as error:  # noqa: BLE001 - a node without this task would only seem alive
+                if isinstance(error, RivvenError):
+                    _log.debug("work on %d partitions will be tried again: %s", len(items), error)
+                else:
+                    _log.exception("work on %d partitions failed and will be tried again", len(items))
                 self._items.update(dict.fromkeys(items))
                 await asyncio.sleep(RETRY_SECONDS)
             else:

@@ -153,11 +153,8 @@ class Feed:
         log, batches, end = self.replica.log, b"".join(buffers), self.position.end
         try:
             for at, header in iterate_batches(batches):
-                fits = header.base_offset >= end and header.leader_epoch == log.epoch_for_offset(
-                    header.last_offset
-                )
-                if not fits or not crc_matches(batches, at, header):
-                    raise CorruptBatch("its checksum, offset or leader epoch is wrong")
+                if header.base_offset < end or not crc_matches(batches, at, header):
+                    raise CorruptBatch("its checksum or its offset is wrong")
                 end = header.last_offset + 1
         except CorruptBatch as error:
             log.take_offline(f"{log.path}, the batch at offset {end}: {error}")

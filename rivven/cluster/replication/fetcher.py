@@ -156,7 +156,10 @@ class Fetcher:
                     session, self._changed = next(context.sessions), dict.fromkeys(self._followed)
                 try:
                     await self._take(await self._fetch(session, sequence))
-                except RivvenError as error:
+                except Exception as error:  # noqa: BLE001 - the other partitions must still be copied
+                    if not isinstance(error, RivvenError):
+                        _log.exception("copying from node %d failed and will be tried again", self._leader)
+                        await asyncio.sleep(PAUSE_SECONDS)
                     sequence = 0
                     if not complained and context.clock.monotonic() - heard_at >= COMPLAIN_AFTER_SECONDS:
                         complained, count = True, len(self._followed)
@@ -229,6 +232,9 @@ class Fetcher:
             replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
             self._pause(followed, error.message)
             return
+        except Exception as error:
+            _give_up(replica, error)
+            raise
         replica.busy = followed.got_damage = False
         context.metrics.replicated_bytes.value += part.size
         self._appended(followed)
@@ -248,6 +254,9 @@ class Fetcher:
         except RivvenError as error:
             replica.busy = False
             self._pause(followed, error.message)
+        except Exception as error:
+            _give_up(replica, error)
+            raise
         else:
             replica.busy = False
             self._resume(followed)
@@ -278,3 +287,9 @@ class Fetcher:
     def _resume(self, followed: _Followed) -> None:
         followed.paused, followed.end = False, 0
         self._report(followed)
+
+
+def _give_up(replica: Replica, error: Exception) -> None:
+    """After an unexpected error the state of the log is unknown, so it is treated as damaged."""
+    replica.busy = False
+    replica.log.take_offline(f"copying failed with {type(error).__name__}")

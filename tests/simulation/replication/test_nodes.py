@@ -17,6 +17,7 @@ from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
 from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
+from rivven.log.writer import LogWriter
 from rivven.testing.files import CrashFiles, Fault
 from tests.simulation.replication.nodes import World, table
 
@@ -400,3 +401,27 @@ async def test_malformed_and_repeated_messages_are_refused(world):
         with pytest.raises(RivvenError):
             list(messages.decode_answer(memoryview(answer)))
     await world.produce(A)
+
+
+@simulated
+async def test_batches_whose_epochs_go_back_are_copied_under_the_leaders_epochs(world):
+    topic_id = await world.topic((1,))
+    for record in (A, B):
+        await world.produce(record)
+    world.disks[1].open(world.copy(1).log.usable().active.data.path, "write").write([b"\3"], 15)
+    world.decide(Reassign((((topic_id, 0), (1, 2)),)))
+    await world.whole()
+    assert (await world.read(world.copy(2)), world.copy(2).log.leader_epoch) == ({0: A, 1: B}, 0)
+
+
+@simulated
+async def test_an_unexpected_error_ends_no_task(world):
+    await world.topic()
+    with world.monkeypatch.context() as patch:
+        patch.setattr(world.up[3], "submit", None)
+        world.copy(3).log.writer = None
+        await world.produce(A)
+        world.copy(3).log.writer = LogWriter(world.copy(3).log)
+    await world.whole()
+    assert "copying from node 1 failed" in world.caplog.text and "1 partitions failed" in world.caplog.text
+    world.caplog.clear()
