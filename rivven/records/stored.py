@@ -6,12 +6,17 @@ unreadable records.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from rivven.records.batch import (
     HEADER_BYTES,
     NO_TIMESTAMP,
     BatchHeader,
+    CorruptBatch,
     batch_spans,
+    crc_matches,
     inflated,
+    iterate_batches,
     patch_max_timestamp,
 )
 from rivven.records.compression import NONE
@@ -47,3 +52,14 @@ def with_true_timestamp(batch: memoryview, header: BatchHeader) -> bytearray | N
     patched = bytearray(batch)
     patch_max_timestamp(patched, largest)
     return patched
+
+
+def with_true_timestamps(batches: bytes) -> bytearray:
+    """The same for many batches. A damaged one stays as it is, because a new CRC would hide the damage."""
+    corrected, view = bytearray(batches), memoryview(batches)
+    with suppress(CorruptBatch):
+        for at, header in iterate_batches(batches):
+            end = at + header.size_bytes
+            if crc_matches(batches, at, header) and (right := with_true_timestamp(view[at:end], header)):
+                corrected[at:end] = right
+    return corrected

@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from rivven.cluster.replication.leading import Leadership, misses_tombstones
 from rivven.cluster.replication.messages import Diverged, Part, Position, Restart
 from rivven.cluster.replication.replica import Replica
 from rivven.errors import StorageFailed
 from rivven.log.files import Buffer
+from rivven.log.partition_log import PartitionLog
 from rivven.log.reading import ReadResult
 from rivven.log.segment import RELATIVE_OFFSET_MAX
+from rivven.log.threads import on_worker
+from rivven.log.true_times import times_path
 from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
+from rivven.records.stored import with_true_timestamps
 
 READ_BYTES = 1 << 20
 SHARED_BYTES_MAX = 16 << 20
 """Memory for what one follower has read and another is about to."""
+
+
+def _has_wrong_times(log: PartitionLog, result: ReadResult) -> bool:
+    """Whether the batches are from a segment with a times file, which followers do not get."""
+    loaded = log.usable()
+    if not result.size or result.first_offset >= loaded.active.base_offset:
+        return False
+    segment = loaded.segments[loaded.number_of(result.first_offset)]
+    if segment.index is None:  # That file is read together with the index.
+        return log.context.files.exists(times_path(segment.data.path))
+    return segment.wrong_timestamps
 
 
 class SharedReads:
@@ -29,7 +46,7 @@ class SharedReads:
         self._bytes = 0
 
     def read(self, replica: Replica, leadership: Leadership, offset: int) -> ReadResult | None:
-        """Written batches from `offset` on, None if the disk has to be waited for. Raises RivvenError."""
+        """Written batches from `offset` on, None if a thread has to read them. Raises RivvenError."""
         log, fresh = replica.log, offset >= replica.high_watermark
         result: ReadResult | None
         if fresh and (shared := self._reads.pop((leadership, offset), None)):
@@ -37,6 +54,8 @@ class SharedReads:
             self._bytes -= result.size
         else:
             result = log.reader.read(offset, READ_BYTES, log.written_end, at_least_one=True)
+            if result is not None and _has_wrong_times(log, result):
+                return None
             takers = len(leadership.counted) - 1
         if fresh and takers > 1 and result and result.size and self._bytes < SHARED_BYTES_MAX:
             self._reads[leadership, offset] = result, takers - 1
@@ -103,6 +122,9 @@ class Feed:
         log, wanted = self.replica.log, self._wanted()
         end = log.written_end
         result = await log.reader.read_cold(wanted[0], READ_BYTES, end, at_least_one=True)
+        if _has_wrong_times(log, result):
+            job = partial(with_true_timestamps, b"".join(result.buffers))
+            result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
 
     def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:

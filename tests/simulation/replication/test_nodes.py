@@ -14,12 +14,15 @@ from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.replication import leader, messages
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
+from rivven.log.examiner import Examiner
 from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
 from rivven.log.writer import LogWriter
+from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles, Fault
 from tests.simulation.replication.nodes import World, table
+from tests.unit.log.test_examiner import Inline, claiming
 
 A, B, C = (b"a", b"1"), (b"b", b"2"), (b"c", b"3")
 
@@ -412,6 +415,36 @@ async def test_batches_whose_epochs_go_back_are_copied_under_the_leaders_epochs(
     world.decide(Reassign((((topic_id, 0), (1, 2)),)))
     await world.whole()
     assert (await world.read(world.copy(2)), world.copy(2).log.leader_epoch) == ({0: A, 1: B}, 0)
+
+
+@simulated
+async def test_wrong_timestamps_of_an_old_version_are_corrected_for_followers(world):
+    topic_id, now = await world.topic((1,)), world.now_ms()
+    log = world.copy(1).log
+    for number, claimed in enumerate((-1, 0, now + 99)):
+        batch = claiming(claimed, b"v", timestamp=now + number)
+        world.copy(1).append(batch, parse_header(batch), now)
+        log.writer.roll(now)
+        await world.whole()
+    context = log.context
+    await Examiner(
+        "/data",
+        threads=context.threads,
+        logs=lambda: [log],
+        workers=Inline(context),
+        files=context.files,
+        keys=None,
+        claims=set(),
+        clock=world,
+    ).run()
+    for node in (2, 3):
+        world.decide(Reassign((((topic_id, 0), (1, node)),)))
+        await world.whole()
+        stored = [await world.copy(node).read_from(offset, 1 << 20) for offset in range(3)]
+        assert [parse_header(b"".join(each.buffers)).max_timestamp - now for each in stored] == [0, 1, 2]
+        world.decide(Reassign((((topic_id, 0), (1,)),)))
+        await world.stop(1)  # After a start, it reads on into segments whose indexes are not loaded.
+        await world.start(1)
 
 
 @simulated

@@ -16,6 +16,7 @@ from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.rewriting import Source
 from rivven.log.true_times import times_path
 from rivven.records.batch import parse_header, patch_max_timestamp, seal_batch
+from rivven.records.stored import with_true_timestamps
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import NOW, ROOT, Broker, batch_of, broker
 
@@ -189,3 +190,9 @@ def test_compaction_protects_what_is_young_after_a_restart_too() -> None:
         assert view is not None
         assert {segment.max_timestamp for segment in view.segments} == {NOW}
         assert {segment.first_timestamp for segment in view.segments} == {NOW}
+
+
+def test_a_correction_does_not_hide_damage() -> None:
+    wrong = bytes(claiming(-1, b"value"))
+    damaged = wrong.replace(b"value", b"vague")
+    assert with_true_timestamps(damaged + wrong) == damaged + bytes(batch_of(b"value"))
