@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.first_batches import FirstBatches
 from rivven.api.rules import Split
 from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.topology import LEADER_MOVED, Topology
@@ -38,6 +37,9 @@ from rivven.records.validation import (
     validate_produce,
 )
 from rivven.types import Operation, ResourceType
+
+DEFAULT_TIMEOUT_MS = 30_000
+"""For a request without a timeout in a cluster, where a missing follower may never return."""
 
 _Entry = m.ProduceResponse.PartitionProduceResponse
 _TopicEntry = m.ProduceResponse.TopicProduceResponse
@@ -101,7 +103,6 @@ class ProduceHandler:
         topology: Topology | None = None,
     ) -> None:
         self._topology = topology
-        self._first_batches = FirstBatches()
         self._gaps = SequenceGaps()
         self._limits = limits if limits.any else None
         self._produced = produced
@@ -127,13 +128,11 @@ class ProduceHandler:
                     self._begin(context, pending, topic.name, data, acks, entry)
                 except RivvenError as error:
                     _report(entry, error)
-                    if self._topology is not None:
-                        self._first_batches.refused(topic.name, data.index, data.records, error.code)
         if pending.silent:
             _close_on_error(context, response)
-        elif pending.outstanding > 1 and request.timeout_ms > 0:
-            loop = asyncio.get_running_loop()
-            pending.timer = loop.call_later(request.timeout_ms / 1000, pending.time_out)
+        elif pending.outstanding > 1 and (request.timeout_ms > 0 or self._topology is not None):
+            timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
+            pending.timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, pending.time_out)
         pending.finish_one()
 
     def _begin(
@@ -150,10 +149,8 @@ class ProduceHandler:
         if records is None:
             raise InvalidRecord("no record batch")
         header = validate_produce(records, api_version=context.api_version, config=config)
-        if self._topology is not None:
-            if acks == -1:
-                partition.check_replicas()
-            self._first_batches.check(partition, header)
+        if self._topology is not None and acks == -1:
+            partition.check_replicas()
         rules = rules_for(config, self._limits, context.now_ms)
         codec = target_codec(header, config)
         largest = check_inline(records, header, rules, self._room) if codec is None else None
@@ -227,6 +224,8 @@ class ProduceHandler:
         entry: Any,
     ) -> None:
         try:
+            if self._topology is not None:
+                self._gaps.check_first(partition, header, context.now_ms)
             appended = partition.append(records, header, context.now_ms)
         except RivvenError as error:
             if self._topology is not None:

@@ -22,6 +22,36 @@ class SequenceGaps:
 
     def __init__(self) -> None:
         self._since_ms: dict[tuple[object, ...], int] = {}
+        self._unknown: dict[tuple[object, ...], tuple[int, int]] = {}
+        """For producers that a log does not know: the first refusal's time, and the lowest sequence."""
+
+    def check_first(self, partition: Partition, header: BatchHeader, now_ms: int) -> None:
+        """Raises an error that every producer retries, if this batch may overtake the producer's first.
+
+        A log takes any sequence from an unknown producer, because its state may have expired. But its first
+        batch may also have been refused, or hang at the former leader. A producer retries its oldest open
+        batch first, so nothing is missing if the lowest refused sequence comes again.
+        """
+        sequence = header.base_sequence
+        if header.producer_id < 0 or not sequence or not partition.leads:
+            return
+        if partition.log.usable().producers.get(header.producer_id) is not None:
+            return
+        key = partition.log.key, partition.leader_epoch, header.producer_id, header.producer_epoch
+        if key in self._unknown:
+            since_ms, lowest = self._unknown[key]
+            if sequence == lowest or abs(now_ms - since_ms) >= PATIENCE_MS:
+                del self._unknown[key]
+                return
+            self._unknown[key] = since_ms, min(sequence, lowest)
+        else:
+            if len(self._unknown) >= REMEMBERED:
+                oldest, (since_ms, _) = next(iter(self._unknown.items()))
+                if abs(now_ms - since_ms) < PATIENCE_MS:
+                    return  # If refusals were forgotten before their retries, nobody would get through.
+                del self._unknown[oldest]
+            self._unknown[key] = now_ms, sequence
+        raise RivvenError("the producer's oldest batch must come first", ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def answer(
         self, error: RivvenError, partition: Partition, header: BatchHeader, now_ms: int

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from rivven.api import offsets
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.first_batches import BATCHES_BEHIND
 from rivven.api.memory import MemoryBudget
 from rivven.api.produce import ProduceHandler
 from rivven.errors import ErrorCode as E
@@ -167,5 +166,33 @@ async def test_a_first_batch_that_never_returns_does_not_stop_its_producer(serve
     for batch in (numbered(0), None, memoryview(bytes(100))):
         assert (await served.produce(batch)).error_code == E.NOT_LEADER_OR_FOLLOWER
     served.copy.leads = True
-    codes = [(await served.produce(numbered(9))).error_code for _ in range(BATCHES_BEHIND + 1)]
-    assert codes == [E.NOT_LEADER_OR_FOLLOWER] * BATCHES_BEHIND + [0]
+    codes = [(await served.produce(numbered(9))).error_code for _ in range(2)]
+    assert codes == [E.NOT_LEADER_OR_FOLLOWER, 0]
+
+
+async def test_a_first_batch_that_hangs_at_the_former_leader_is_not_overtaken(served):
+    found = [(await served.produce(numbered(number))).base_offset for number in (2, 3, 1, 2, 0, 1, 2)]
+    assert found == [-1, -1, -1, -1, 3, 4, 5]
+
+
+async def test_a_producer_whose_state_has_expired_goes_on_with_its_first_retry(served):
+    assert [(await served.produce(numbered(number))).base_offset for number in (7, 8, 7, 8)] == [-1, -1, 3, 4]
+
+
+async def test_an_unknown_producer_that_does_not_retry_is_not_refused_for_long(served, monkeypatch):
+    monkeypatch.setattr("rivven.api.sequence_gaps.PATIENCE_MS", 0)
+    assert [(await served.produce(numbered(number))).base_offset for number in (7, 8)] == [-1, 3]
+
+
+async def test_too_many_unknown_producers_do_not_keep_each_other_out(served, monkeypatch):
+    monkeypatch.setattr("rivven.api.sequence_gaps.REMEMBERED", 1)
+    batches = numbered(7), batch_of(b"x", producer_id=1, producer_epoch=0, base_sequence=7), numbered(7)
+    assert [(await served.produce(batch)).base_offset for batch in batches] == [-1, 3, 4]
+
+
+@pytest.mark.parametrize("timeout_ms", [0, -1])
+async def test_a_request_without_a_timeout_does_not_wait_for_ever(served, monkeypatch, timeout_ms):
+    monkeypatch.setattr("rivven.api.produce.DEFAULT_TIMEOUT_MS", 1)
+    answer = asyncio.Future()
+    served._produce.start(context(10), produce("t", batch_of(b"x"), timeout_ms=timeout_ms), answer.set_result)
+    assert (await answer).responses[0].partition_responses[0].error_code == E.REQUEST_TIMED_OUT
