@@ -165,7 +165,7 @@ class _Draft:
         self.first_events: list[Any] = []
         self._alive, self._draining = self.nodes.alive, self.nodes.draining
         self._rows: dict[UUID, dict[int, Row]] = {}
-        self._rules: dict[int, Rules] = {}
+        self._rules: dict[tuple[tuple[str, str], ...], Rules] = {}
 
     def put_node(self, node: Node) -> None:
         own = {node.node_id}
@@ -214,10 +214,11 @@ class _Draft:
         return (*self.first_events, *placed)
 
     def _rules_of(self, configs: Mapping[str, str]) -> Rules:
-        if id(configs) not in self._rules:
+        key = tuple(configs.items())
+        if key not in self._rules:
             rules = rules_of(self.image, configs)
-            self._rules[id(configs)] = replace(rules, alive=self._alive, draining=self._draining)
-        return self._rules[id(configs)]
+            self._rules[key] = replace(rules, alive=self._alive, draining=self._draining)
+        return self._rules[key]
 
 
 def _register(draft: _Draft, command: RegisterNode) -> int:

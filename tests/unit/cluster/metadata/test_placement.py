@@ -24,7 +24,7 @@ from rivven.cluster.metadata.placement import (
     ReplaceNode,
 )
 from rivven.cluster.metadata.rows import Row, pack_rows, unpack_rows
-from rivven.cluster.metadata.topics import Topics
+from rivven.cluster.metadata.topics import Topics, rules_of
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 
@@ -212,3 +212,15 @@ def test_the_bytes_of_a_row():
     for size in range(1, len(packed)):
         with pytest.raises(ValueError, match="cut"):
             unpack_rows(packed[:size])
+
+
+def test_topics_with_equal_settings_share_their_rules(monkeypatch):
+    controller = Controller()
+    partitions = [controller.partition(1, 2, 3, min_insync_replicas=floor) for floor in "2323"]
+    calls = []
+    monkeypatch.setattr(
+        "rivven.cluster.metadata.placement.rules_of", lambda *args: calls.append(args) or rules_of(*args)
+    )
+    controller.fence(3)
+    assert [len(controller.row(partition).synced) for partition in partitions] == [2, 3, 2, 3]
+    assert len(calls) == 2
