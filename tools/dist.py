@@ -9,9 +9,11 @@ The wheel of the Raft engine is added where there is cargo. It is built once, an
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -114,17 +116,38 @@ def sbom(packages: list[dict[str, Any]]) -> str:
     return json.dumps(document, indent=2) + "\n"
 
 
+def copy_engine(source: Path, target: Path) -> bytes:
+    """Copy the engine's wheel, and return its SBOM, which no longer says where and when it was built."""
+    with zipfile.ZipFile(source) as old, zipfile.ZipFile(target, "w") as new:
+        [name] = [name for name in old.namelist() if name.endswith(".cyclonedx.json")]
+        built = old.read(name)
+        document = json.loads(re.sub(rb'path\+file://[^#"]*', b"path+file:///native", built))
+        document.pop("serialNumber", None)
+        document["metadata"].pop("timestamp", None)
+        bill = json.dumps(document, indent=2).encode() + b"\n"
+        for entry in old.infolist():
+            content = bill if entry.filename == name else old.read(entry)
+            if entry.filename.endswith("/RECORD"):
+                content = content.replace(recorded(built), recorded(bill))
+            new.writestr(entry, content)
+    return bill
+
+
+def recorded(content: bytes) -> bytes:
+    """The hash and the size of a file as a wheel's RECORD has them."""
+    digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).rstrip(b"=")
+    return b"sha256=%s,%d" % (digest, len(content))
+
+
 def add_engine(wheels: Path, finished: Path) -> None:
     """Add the engine's wheel with the SBOM that maturin has put into it."""
     path = Environment(sys.prefix).engine_wheel()
     if path is None:
         print(f"rivven: {NO_CARGO}; its wheel is left out", flush=True)
         return
-    file = Path(shutil.copy(path, finished))
+    file = finished / Path(path).name
+    (finished / f"{file.name}.cdx.json").write_bytes(copy_engine(Path(path), file))
     install(file, wheels, "from rivven_raft import Node, founded; assert Node(1, founded(1, b''), 10).commit")
-    with zipfile.ZipFile(file) as wheel:
-        [name] = [name for name in wheel.namelist() if name.endswith(".cyclonedx.json")]
-        (finished / f"{file.name}.cdx.json").write_bytes(wheel.read(name))
     print(f"rivven: {file.name} installs", flush=True)
 
 

@@ -1,9 +1,11 @@
 """What `make dist` leaves: files that install, their checksums, and their bills of materials."""
 
 import hashlib
+import importlib
 import json
 import subprocess
 import sys
+import zipfile
 
 import pytest
 
@@ -19,6 +21,7 @@ def test_every_file_has_a_bill_of_materials_that_agrees_with_the_lock(tmp_path):
     if has_cargo():
         [engine] = tmp_path.glob("rivven_raft-*.whl.cdx.json")
         assert "raft" in {crate["name"] for crate in json.loads(engine.read_text())["components"]}
+        assert f"file://{ROOT}" not in engine.read_text()
     lock = (ROOT / "requirements.lock").read_text()
     for name in ("rivven_broker", "rivven_client"):
         for ending in ("-py3-none-any.whl", ".tar.gz"):
@@ -32,3 +35,18 @@ def test_every_file_has_a_bill_of_materials_that_agrees_with_the_lock(tmp_path):
             names = {component["name"] for component in bill["components"]}
             assert "confluent-kafka" in names
             assert ("fastapi" in names) == (name == "rivven_broker")
+
+
+def test_the_engines_bill_does_not_depend_on_where_it_was_built(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "tools")
+    dist, bills = importlib.import_module("dist"), set()
+    for place in ("here", "there"):
+        own = {"bom-ref": f"path+file:///{place}/native#rivven-raft@1"}
+        built = json.dumps({"serialNumber": place, "metadata": {"timestamp": place, "component": own}})
+        with zipfile.ZipFile(tmp_path / "built", "w") as wheel:
+            wheel.writestr("info/a.cyclonedx.json", built)
+            wheel.writestr("info/RECORD", dist.recorded(built.encode()))
+        bills.add(bill := dist.copy_engine(tmp_path / "built", tmp_path / "copy"))
+        with zipfile.ZipFile(tmp_path / "copy") as wheel:
+            assert list(map(wheel.read, wheel.namelist())) == [bill, dist.recorded(bill)]
+    assert len(bills) == 1 and b"#rivven-raft@1" in bill
