@@ -49,6 +49,10 @@ _OF_PARTITIONS = {
         "with three nodes: rivven topic alter NAME --replicas 3",
     ),
 }
+_SHARED_SETTINGS = {
+    "enrolment": ("cluster.enrolment", "new nodes need approval"),
+    "default_factor": ("default.replication.factor", "that of the metadata leader applies"),
+}
 
 within_option = click.option(
     "--within",
@@ -161,6 +165,10 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
         yield "the nodes run different versions", "restart the older ones with the new version, one by one"
     if min((node["newest_level"] for node in members), default=level) > level:
         yield "all nodes know a newer level", "rivven cluster upgrade"
+    for key, (name, meanwhile) in _SHARED_SETTINGS.items():
+        if other := next((node for node in members if node[key] != members[0][key]), None):
+            values = (f"{node[key] or 'unset'} on node {node['id']}" for node in (members[0], other))
+            yield f"{name} is {' and '.join(values)}", f"restart them with one value; until then {meanwhile}"
     secrets = {tuple(node["secret_ids"]) for node in members if node["secret_ids"]}
     if len(secrets) > 1:
         yield "the nodes have different secrets", "finish this step of the rotation on all before the next"

@@ -162,7 +162,7 @@ class Broker:
         await replicas.sync_with(metadata.image)
         if node_keys is not None:
             await node_keys.plans.before_deletion()
-        await self._storage.forget_unknown(metadata.image.topics_by_id)
+        await self._storage.forget_unknown(metadata.image.topics_by_id, cluster.former_ids if cluster else ())
         follow_metadata(metadata, replicas, self._tasks)
         settling = settle_after_growth(lambda: directory.lasting_objects + metadata.image.lasting_objects)
         self._tasks.spawn(settling, "settle after growth")

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from rivven import __version__
 from rivven.app.audit_relay import AuditRelay
@@ -99,6 +100,8 @@ class Cluster:
         self._file: MemberFile | None = None
         self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
+        self.former_ids: list[UUID] = []
+        """The topics that this node knew before it caught up."""
         self.membership: NodeMembership | None = None
 
     async def open_storage(self) -> None:
@@ -172,6 +175,7 @@ class Cluster:
         roster.learn(file.state.nodes or NodeList())
         if file.state.member:
             log = await self._read_log(file)
+            self.former_ids = list(log.committed.image.topics_by_id)
             standing = await greeter.ask_standing()
             greeter.raise_if_incompatible()
             if standing is Standing.MEMBER:
@@ -258,6 +262,7 @@ class Cluster:
             host, _ = next(iter(endpoints.values()))
             scheme = "http" if config.admin_tls is None else "https"
             admin = f"{scheme}://{Address(host, int(admin.rpartition(':')[2]))}"
+        factor = config.broker["default.replication.factor"]
         node = Node(
             config.node.id,
             self._roster.state.member,
@@ -269,6 +274,8 @@ class Cluster:
             software=__version__,
             levels=LEVELS,
             defaults=dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()),
+            wants_approval=self._settings.enrolment == "approve",
+            default_factor=factor if isinstance(factor, int) else None,
         )
         if self._settings.isolated == "stop":
             reason = "this node is cut off from the cluster"

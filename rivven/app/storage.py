@@ -223,12 +223,16 @@ class Storage:
         if self.encryption is not None:
             await self.encryption.journal_is_sealed()
 
-    async def forget_unknown(self, known_ids: Iterable[UUID]) -> None:
-        """Remove partitions and keys of topics that are gone: deletions that a crash interrupted."""
+    async def forget_unknown(self, known_ids: Iterable[UUID], former_ids: Iterable[UUID] = ()) -> None:
+        """Remove partitions and keys of topics that are gone: deletions that this node missed or began.
+
+        `former_ids` are the topics that it knew before. It may have their keys without any partition.
+        """
         known = list(known_ids)
         removed = await self._opened().retain_only(known)
         if self.encryption is not None:
             topics = {topic for name in removed if (topic := _topic_of(name)) is not None}
+            topics |= set(former_ids).difference(known).intersection(self.encryption.topic_keys.stored())
             await self.encryption.forget_removed(topics, known)
 
     async def close(self) -> None:

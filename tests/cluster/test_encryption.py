@@ -110,6 +110,21 @@ def test_a_former_holder_signs_and_a_replaced_one_is_not_covered(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
+    with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
+        deleted, kept = (written(cluster, name, [2]) for name in ("deleted", "kept"))
+        for name in ("deleted", "kept"):
+            move(cluster, name, [1])
+        cluster.until(lambda: not list(cluster[2].data.rglob(f"{deleted}-0*")))
+        cluster[2].stop()
+        assert KeysCommand(cluster[1]).run("topic", "delete", "deleted", "--yes").returncode == 0
+        cluster.until(lambda: len(list(tmp_path.rglob(f"*{deleted}*"))) == 1)
+        cluster.start()
+        assert not list(tmp_path.rglob(f"*{deleted}*"))
+        assert sum(path.is_file() for path in tmp_path.rglob(f"*{kept}*")) == 2
+
+
+@pytest.mark.slow
 def test_an_encrypted_node_grows_and_its_keys_rotate_everywhere(tmp_path):
     cluster = ShippedCluster(tmp_path, 2, extra=encrypted())
     keys = KeysCommand(cluster[1])

@@ -46,6 +46,9 @@ class Node(Struct, frozen=True, omit_defaults=True):
     levels: tuple[int, int] = (1, 1)
     defaults: dict[str, str] = {}
     """The topic defaults of its file that differ from the built-in ones."""
+    wants_approval: bool = False
+    """While any node has this, even one that is down, new nodes need approval."""
+    default_factor: int | None = None
 
     @property
     def encrypts(self) -> bool:
@@ -221,7 +224,8 @@ class Nodes:
             address=command.address,
             levels=command.levels,
         )
-        if command.approved and not node.member:
+        guarded = any(other.wants_approval for other in self.by_id.values())
+        if command.approved and not guarded and not node.member:
             return self._admitted(node)
         return (() if node == old else (NodeChanged(node),)), node
 

@@ -129,10 +129,12 @@ class _Changes:
         await self._catch_up()
         voters = {member.node_id for member in (await cluster.quorum()).members if member.voter}
         image = self._metadata.image
-        if isinstance(command, RemoveNode) and (refusal := image.nodes.needed_voter(command.node_id, voters)):
-            raise refusal
         family = image.nodes if isinstance(command, Nodes.commands) else image.of(Placement)
-        return family.decide(command, image, call.now_ms)[1]
+        _, reply = family.decide(command, image, call.now_ms)
+        leaves = isinstance(command, RemoveNode | ReplaceNode)
+        if leaves and (refusal := image.nodes.needed_voter(command.node_id, voters)):
+            raise refusal
+        return reply
 
     async def of_node(self, command: type, call: AdminRequest) -> None:
         """The members of the body have the names of the command's fields."""

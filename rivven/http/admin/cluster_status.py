@@ -45,6 +45,8 @@ class NodeInfo(BaseModel):
     voter: bool | None = None
     rack: str | None = None
     newest_level: int = Field(default=1, description="The highest cluster level that its version knows.")
+    enrolment: Literal["open", "approve"] = Field(default="open", description="As at its last start.")
+    default_factor: int | None = Field(default=None, description="Its default.replication.factor, if set.")
     address: str = Field(default="", description="Its listener for other nodes.")
     admin: str = Field(default="", description="The URL of its Admin API.")
     fingerprint: str = Field(default="", description="Identifies its public key.")
@@ -189,6 +191,8 @@ class _Survey:
             voter=bool(member and member.voter) if self._info.quorum else None,
             rack=node.rack,
             newest_level=node.levels[1],
+            enrolment="approve" if node.wants_approval else "open",
+            default_factor=node.default_factor,
             address=node.address,
             admin=node.admin,
             fingerprint=node.fingerprint,

@@ -322,6 +322,22 @@ async def test_a_node_gets_nothing_before_its_approval(world):
 
 
 @simulated
+async def test_approval_is_needed_while_any_node_asks_for_it(world):
+    first, strict = await world.grow(2)
+    await strict.stop()
+    world.settings["enrolment"] = "approve"
+    strict.start()
+    await world.whole()
+    await strict.stop()
+    world.settings["enrolment"] = "open"
+    third = world.add(2, first)
+    await world.wait(3)
+    assert third.log is None and not first.image.nodes.by_id[2].member
+    strict.start()
+    await world.whole()
+
+
+@simulated
 async def test_an_id_that_rows_cannot_hold_is_refused(world):
     [first] = await world.grow(1)
     for node_id in (-1, 1 << 31):

@@ -4,12 +4,15 @@ import asyncio
 import json
 from types import SimpleNamespace
 
+import pytest
+
 from rivven.cluster import change_feed
 from rivven.cluster.change_feed import ChangeFeed
 from rivven.cluster.links import Quorum, QuorumMember
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import ClusterChanged
 from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven_cli.cluster_status import advice
 from tests.unit.cluster.metadata.controller import Controller
@@ -78,6 +81,28 @@ async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raise
     for dry_run, level in ((True, 1), (False, 2)):
         answer = await upgrade(SimpleNamespace(body=cluster.Trial(dry_run=dry_run), now_ms=0))
         assert (answer.before, answer.after, world.image.nodes.level) == (1, 2, level)
+
+
+async def test_nodes_that_disagree_are_named():
+    world = World()
+    world.register(2, wants_approval=True, default_factor=2)
+    world.topic()
+    assert [problem for problem, _ in advice(await world.status())] == [
+        "cluster.enrolment is open on node 1 and approve on node 2",
+        "default.replication.factor is unset on node 1 and 2 on node 2",
+    ]
+
+
+@pytest.mark.parametrize("action", ["remove", "replace"])
+async def test_a_dry_run_shows_that_a_voter_is_needed(action):
+    world = World()
+    [handler] = [row.handler for row in cluster.routes(world, world) if row.path.endswith(action)]
+    call = SimpleNamespace(body=cluster.NodeLoss(dry_run=True), path={"node": "3"}, now_ms=0)
+    world.fence(3)
+    await handler(call)
+    world.fence(2)
+    with pytest.raises(InvalidRequest, match="no majority"):
+        await handler(call)
 
 
 def test_the_feed_never_answers_across_a_gap(monkeypatch):
