@@ -133,9 +133,15 @@ class ClientConnection:
         self._draining = True
         self._queue.clear()
         self._set_reader(False)
-        if self._exclusive is not None and self._exclusive_key in _PARKED:
-            self._exclusive.cancel()
+        self._drop_parked()
         self._maybe_finish()
+
+    def _drop_parked(self) -> None:
+        task = self._exclusive
+        if task is not None and self._exclusive_key in _PARKED:
+            task.cancel()
+            # A task that is cancelled before its first step runs none of its handlers, so it cannot close.
+            task.add_done_callback(lambda _: self.abort(self.session.closing or "the server is stopping"))
 
     def close_after_answers(self, reason: str) -> None:
         """Stop reading; close when what was already accepted has been answered and sent."""
@@ -155,8 +161,7 @@ class ClientConnection:
         subject = self.session.subject
         whose = "" if subject is None else f" of {subject.principal}"
         self.close_after_answers(f"session {self.session.id}{whose} ended: {reason}")
-        if self._exclusive is not None and self._exclusive_key in _PARKED:
-            self._exclusive.cancel()
+        self._drop_parked()
         if self.state is not State.CLOSED:
             self._loop.call_later(ENDED_SECONDS_MAX, self.abort, reason)
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rivven.api.context import RequestContext
+from rivven.api.dispatch import Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -227,7 +228,10 @@ async def test_reads_that_would_block_keep_nothing_alive() -> None:
     await wired.end()
 
 
-async def test_an_ended_session_is_answered_what_it_began_and_nothing_more(wired: Wired) -> None:
+async def test_an_ended_session_is_answered_what_it_began_and_nothing_more(
+    wired: Wired, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "ENDED_SECONDS_MAX", 600)  # That deadline has a test of its own.
     await wired.send(produce(1) + metadata(2))
     wired.session.end("the user is gone")
     assert wired.connection.state is State.CLOSING
@@ -266,6 +270,24 @@ async def test_an_ended_session_drops_what_waits_for_others(
     wired.metadata = parked
     await wired.send(metadata(1))
     wired.session.end("the user is gone")
+    await wired.turn()
+    assert wired.is_closed
+
+
+async def test_a_stop_drops_a_long_poll_whose_task_has_not_begun(
+    wired: Wired, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def parked(_context: RequestContext, _request: Any) -> Any:
+        await asyncio.Event().wait()
+
+    def serve_and_stop(*arguments: Any, serve: Any = Dispatch.serve) -> Any:
+        asyncio.get_running_loop().call_soon(wired.connection.drain)
+        return serve(*arguments)
+
+    monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))
+    monkeypatch.setattr(Dispatch, "serve", serve_and_stop)
+    wired.metadata = parked
+    await wired.send(metadata(1))
     await wired.turn()
     assert wired.is_closed
 

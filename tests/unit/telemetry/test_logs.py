@@ -139,7 +139,7 @@ class StalledStream(io.StringIO):
 
     def write(self, text: str) -> int:
         self.entered.set()
-        self.released.wait(10)
+        self.released.wait(120)
         return super().write(text)
 
 
