@@ -32,6 +32,7 @@ def main() -> None:
         "command_line",
         "event_loops",
         "cluster",
+        "cluster_limits",
         "cluster_scale",
     ]
     parser.add_argument("scenario", nargs="*", help=f"what to run, by default all of {', '.join(names)}")

@@ -15,7 +15,7 @@ from typing import TypeVar
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
-from benches import clients, fixture, measures, record_checks, replication
+from benches import clients, cluster_limits, fixture, measures, record_checks, replication
 from benches.brokers import RELAXED, Measured, Minimal, Rivven, Tansu, tansu_binary
 from benches.command_line import command_line
 from benches.compare import ROOT, Candidate, compare
@@ -84,6 +84,11 @@ class Scenarios:
         """Three copies on three nodes, beside Apache Kafka."""
         if self._can_cluster():
             replication.beside_kafka(self._report, self._directory / "cluster", self._seconds)
+
+    def cluster_limits(self) -> None:
+        """The disk alone, and a profile of three copies and of one."""
+        if self._can_cluster():
+            cluster_limits.measure(self._report, self._directory / "cluster-limits", self._seconds)
 
     def cluster_scale(self) -> None:
         """10,000 partitions with three copies."""
