@@ -132,10 +132,12 @@ class OrderWorker:
         topic = self._metadata.image.topics.get(order.name)
         if topic is not None and topic.topic_id == order.topic_id:
             await self._replicas.ensure(topic)
+            if not self._replicas.partitions_of(topic.name) and self._topic_keys.newest(topic.topic_id):
+                await self._topic_keys.renew(topic.topic_id)  # A copy that returns must not get the old key.
+                await self._replicas.ensure(topic)  # One that has returned meanwhile may already use it.
             if self._replicas.partitions_of(topic.name):
                 await self._local.reencrypt(topic.name)
-            elif self._topic_keys.newest(topic.topic_id):  # A copy that moves back must not get the old key.
-                await self._topic_keys.renew(topic.topic_id)
+            elif self._topic_keys.newest(topic.topic_id):
                 await self._topic_keys.retire(topic.topic_id, self._topic_keys.older(topic.topic_id))
         return None
 

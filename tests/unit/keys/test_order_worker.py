@@ -1,0 +1,57 @@
+"""A re-encryption at a node that has the keys of a topic, but no copy of it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from rivven.keys.cluster.worker import OrderWorker
+from tests.unit.keys.key_world import TOPIC, World, opens, sealed
+
+
+async def carry_out(keys, copies) -> list[str]:
+    """Return the topics whose rewriting the worker has asked for."""
+    orders, rewritten = KeyOrders(), []
+    orders.apply(KeyOrder("id", "reencrypt", "orders", TOPIC, members=(1,)), 1)
+    topic = SimpleNamespace(name="orders", topic_id=TOPIC)
+    image = SimpleNamespace(topics={"orders": topic}, of=lambda _: orders)
+
+    async def reencrypt(name):
+        rewritten.append(name)
+
+    async def accept(*_):
+        pass
+
+    await OrderWorker(
+        local=SimpleNamespace(reencrypt=reencrypt),
+        claims=SimpleNamespace(member=1, renew=accept),
+        plans=None,
+        topic_keys=keys,
+        files=None,
+        signing=None,
+        metadata=SimpleNamespace(image=image, submit=accept, on_commit=lambda _: None),
+        replicas=SimpleNamespace(ensure=accept, partitions_of=lambda _: copies),
+        trail=SimpleNamespace(event=lambda _: None),
+    ).work()
+    return rewritten
+
+
+@pytest.mark.parametrize("returns", [False, True])
+async def test_the_old_key_goes_unless_a_copy_returns_while_the_provider_is_asked(returns, monkeypatch):
+    world, segments = World(), []
+    async with world.broker() as keys:
+        await keys.prepare({TOPIC: ""})
+        old, wrap = keys.newest(TOPIC), world.provider.wrap
+
+        def wrap_while_a_copy_arrives(*arguments):
+            segments.append(sealed(keys))
+            return wrap(*arguments)
+
+        if returns:
+            monkeypatch.setattr(world.provider, "wrap", wrap_while_a_copy_arrives)
+        rewritten = await carry_out(keys, segments)
+    async with world.broker() as keys:
+        await keys.prepare({TOPIC: ""})
+        assert all(opens(keys, segment) for segment in segments)
+        assert keys.newest(TOPIC) != old and keys.older(TOPIC) == ({old} if returns else set())
+    assert rewritten == (["orders"] if returns else [])
