@@ -61,7 +61,6 @@ def test_parsing_random_text_gives_a_value_in_bounds_or_a_value_error(text: str)
         ("cleanup.policy", "shred", "not one of compact, delete"),
         ("compression.type", "brotli", "not one of"),
         ("preallocate", "true", "not one of false"),
-        ("preallocate", "true", "not one of false"),
         ("preallocate", "yes", "neither true nor false"),
     ],
 )
