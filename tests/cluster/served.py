@@ -26,8 +26,15 @@ def coordinator(cluster, group):
     return cluster.until(loaded, f"a coordinator of {group}")
 
 
+def reassigned(client, topic):
+    """Ask for the move of one partition. A metadata election can make that fail."""
+    request = m.AlterPartitionReassignmentsRequest(topics=[topic])
+    answer = client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+    return not (answer.error_code or answer.responses[0].partitions[0].error_code)
+
+
 def write(cluster, topic, *values):
     """Write one batch to partition 0, once its leader has opened it."""
     with cluster.client(cluster.leader(topic)) as client:
         cluster.until(lambda: client.list_offset(topic, -1).error_code == 0, f"the leader of {topic}")
-        client.produced(topic, *values)
+        return client.produced(topic, *values)

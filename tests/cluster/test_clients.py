@@ -55,6 +55,7 @@ def test_librdkafka_administers_all_nodes(cluster):
     described = admin.describe_cluster().result(60)
     assert {node.id: node.rack for node in described.nodes} == {key: f"rack-{key}" for key in (1, 2, 3)}
     result(admin.create_topics([NewTopic(name, 3)]))
+    cluster.until(lambda: all(cluster.partitions(name, node) for node in cluster.running))
     result(admin.create_partitions([NewPartitions(name, 6)]))
     cluster.until(lambda: all(len(cluster.partitions(name, node)) == 6 for node in cluster.running))
     rows = admin.list_topics(name, 60).topics[name].partitions.values()
@@ -113,7 +114,7 @@ def test_each_node_describes_the_sizes_and_producers_of_its_own_copies(cluster):
     request = asked(topics=[asked.TopicRequest(name=topic, partition_indexes=[0, 2])])
     for node, copies in {1: {0: size}, 2: {0: size, 1: 0}, 3: {1: 0}}.items():
         with cluster.client(node) as client:
-            assert cluster.until(sizes) == copies
+            cluster.until(lambda copies=copies: sizes() == copies, f"the sizes {copies} at node {node}")
             entry, unknown = client.call(ApiKey.DESCRIBE_PRODUCERS, 0, request).topics[0].partitions
         found = entry.error_code, [(each.producer_id, each.last_sequence) for each in entry.active_producers]
         assert found == ((0, [(key, 1)]) if 0 in copies else (E.NOT_LEADER_OR_FOLLOWER, []))

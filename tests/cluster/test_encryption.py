@@ -8,7 +8,7 @@ import pytest
 from rivven.core.failures import ExitCode
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from tests.cluster.served import reassigned, write
 from tests.conformance.keys_commands import MARKER, KeysCommand, found_in
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
@@ -24,21 +24,21 @@ def encrypted(**settings):
 
 def written(cluster, name, replicas, **configs):
     cluster.create_topic(name=name, replicas=[replicas], **configs)
+    write(cluster, name, MARKER)
     with cluster.client(cluster.leader(name)) as client:
-        client.produced(name, MARKER)
         return client.topic_id(name)
 
 
 def assert_readable(cluster, name):
     with cluster.client(cluster.leader(name)) as client:
-        cluster.until(lambda: client.values(name) == [MARKER])
+        cluster.until(lambda: not client.fetch(name, 0).error_code and client.values(name) == [MARKER])
 
 
 def move(cluster, name, replicas):
     asked = m.AlterPartitionReassignmentsRequest
     topic = asked.ReassignableTopic(name=name, partitions=[asked.ReassignablePartition(replicas=replicas)])
     with cluster.client() as client:
-        client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, asked(topics=[topic]))
+        cluster.until(lambda: reassigned(client, topic), f"the move of {name}")
     cluster.until(
         lambda: all(cluster.partitions(name, key)[0].replica_nodes == replicas for key in cluster.running)
     )

@@ -9,7 +9,7 @@ from rivven.errors import ErrorCode as E
 from rivven.groups.sharding import shard_of
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from tests.cluster.served import coordinator, in_racks, write
+from tests.cluster.served import coordinator, in_racks, reassigned, write
 from tests.conformance.client import fresh
 
 pytestmark = pytest.mark.cluster
@@ -72,9 +72,14 @@ def move_coordinator(cluster, group):
     target = move.ReassignablePartition(partition_index=index, replicas=[*{1, 2, 3} - {old}, old])
     with cluster.client(old) as client:
         moved = move.ReassignableTopic(name=name, partitions=[target])
-        client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, move(topics=[moved]))
+        cluster.until(lambda: reassigned(client, moved), "the new order of the replicas")
         elected = elect.TopicPartitions(topic=name, partitions=[index])
-        client.call(ApiKey.ELECT_LEADERS, 2, elect(topic_partitions=[elected]))
+
+        def replaced():
+            client.call(ApiKey.ELECT_LEADERS, 2, elect(topic_partitions=[elected]))
+            return client.describe_topic(name).partitions[index].leader_id != old
+
+        cluster.until(replaced, "another leader")
     cluster.until(lambda: coordinator(cluster, group) != old, "another coordinator")
 
 

@@ -53,6 +53,7 @@ def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, 
     )
     assert re.search("(?s)is completed.*Clearing topic-level throttles", run(REASSIGN, f"{plan} --verify"))
     assert f"{topic}-0" in run("LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+    cluster.until(lambda: all(cluster.partitions(topic, node)[0].leader_id == 3 for node in (1, 2, 3)))
     assert "Leader: 3\tReplicas: 3,1\tIsr: 3,1" in run("TopicCommand", f"--describe --topic {topic}")
     with cluster.client(3) as client:
         cluster.until(lambda: client.values(topic) == [b"a", b"b"])

@@ -10,6 +10,7 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.types import Operation, ResourceType
+from tests.cluster.served import write
 from tests.conformance.client import batch, fresh
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import BrokerDidNotStart
@@ -78,8 +79,7 @@ def test_a_node_that_stops_has_handed_over_before_it_ends(cluster):
     node_id = cluster.quorum().leader_id
     others = [other for other in cluster.running if other != node_id]
     topic = cluster.create_topic(replicas=[[node_id, *others]])
-    with cluster.client(cluster.leader(topic)) as client:
-        client.produced(topic, b"kept")
+    write(cluster, topic, b"kept")
     assert cluster[node_id].stop() == 0
     assert values(cluster, topic, 1) == [b"kept"]
     assert not any(f"fencing node {node_id}: its process" in cluster[other].logged() for other in others)
@@ -93,8 +93,7 @@ def test_a_backup_is_refused_even_after_those_who_knew_are_gone(cluster):
     before = counter(cluster, 3, at=3)
     node.start()
     cluster.until(lambda: min(counter(cluster, 3, at) for at in (1, 2)) > before)
-    with cluster.client(cluster.leader(topic)) as client:
-        client.produced(topic, b"after the backup")
+    write(cluster, topic, b"after the backup")
     node.kill()
     node.data.rename(current)
     backup.rename(node.data)
@@ -159,8 +158,7 @@ def test_a_single_node_grows_into_a_cluster_without_moving_its_data(tmp_path):
         cluster[1].kill()
     cluster.change(1)
     with cluster:
-        with cluster.client(cluster.leader(topic)) as client:
-            client.produced(topic, b"after")
+        write(cluster, topic, b"after")
         assert values(cluster, topic, 2) == [b"before", b"after"]
         assert (segment.stat().st_ino, cluster[3].ready["cluster_id"]) == (inode, cluster_id)
         cluster[1].kill()
@@ -205,6 +203,7 @@ def test_without_a_majority_nothing_changes_and_a_node_serves_or_stops_as_told(t
         cluster.start()
         topic, name = cluster.create_topic(replicas=[[4]]), fresh()
         with cluster.client(cluster.leader(topic)) as serving, cluster.client(5) as stopping:
+            cluster.until(lambda: serving.list_offset(topic, -1).error_code == 0)
             for voter in (1, 2, 3):
                 cluster[voter].kill()
             assert stopping.is_closed(30)

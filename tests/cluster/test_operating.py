@@ -10,7 +10,7 @@ import pytest
 
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from tests.cluster.machines import CONFIG, Site, until
-from tests.conformance.client import Client
+from tests.shipped.cluster import NodeClient
 from tests.shipped.connection import Connection
 from tests.shipped.trail import wait_for
 
@@ -25,7 +25,7 @@ def site(tmp_path_factory):
 
 
 def client(site, node, account=None):
-    return Client(Connection(f"127.0.0.1:{site.ports[node]['9093']}", site.pki.ca, account or site.admin))
+    return NodeClient(Connection(f"127.0.0.1:{site.ports[node]['9093']}", site.pki.ca, account or site.admin))
 
 
 def test_status_and_metrics_show_three_voters(site):

@@ -16,6 +16,7 @@ from rivven.config.values import parse_address
 from rivven.core.failures import ExitCode
 from rivven.peers.certificates import node_name
 from rivven.peers.secret import Secret, new_secret
+from tests.cluster.served import write
 from tests.conformance.client import Client
 from tests.conformance.wire import Closed
 from tests.shipped import trail
@@ -81,8 +82,7 @@ async def test_only_the_secret_opens_the_port_and_nothing_is_readable_on_the_wir
             cluster.change(2, secret=cluster.sections[1]["secret"])
             node.start()
             topic = cluster.create_topic(name="confidential-topic", replicas=[[1, 2]])
-            with cluster.client(1) as client:
-                client.produced(topic, b"confidential" * 20_000)
+            write(cluster, topic, b"confidential" * 20_000)
             return cluster.metadata().cluster_id
 
     async with Cable(bind) as cable:
@@ -98,6 +98,9 @@ def test_a_rotation_under_load_loses_no_record_and_moves_no_leader(tmp_path):
     with ShippedCluster(tmp_path, cluster={"session_timeout_secs": 20}) as cluster:
         old, new = cluster.sections[1]["secret"], secret_file(tmp_path / "next")
         topic = cluster.create_topic(3)
+        for index in range(3):  # The producer repeats nothing, so each leader must have opened its log.
+            with cluster.client(cluster.leader(topic, index)) as client:
+                cluster.until(lambda index=index: not client.fetch(topic, 0, partition=index).error_code)
         before = cluster.partitions(topic)
         producer = Producer(cluster.connection().librdkafka(acks="all", retries=0))
         sent, errors = [], []
@@ -148,8 +151,7 @@ def test_one_authority_for_nodes_and_clients_opens_only_their_own_ports(tmp_path
 
     with cluster:
         topic = cluster.create_topic(replicas=[[1, 2]])
-        with cluster.client(1) as client:
-            assert client.produced(topic, b"on both nodes") == 0
+        assert write(cluster, topic, b"on both nodes") == 0
         with Client(showing(alice)) as client:
             assert len(client.metadata().brokers) == 2
         assert_refused(showing(cluster.sections[2]["tls"]), one, "is that of a node")

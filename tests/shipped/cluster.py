@@ -12,13 +12,45 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, fresh
+from tests.conformance.wire import TIMEOUT_S
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
 
 WAIT_SECONDS_MAX = 60
+ATTEMPTS_MAX = 3
+
+# These requests may be sent twice. Each function finds the error code in the answer.
+_REPEATABLE = {
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: lambda answer: answer.results[0].error_code,
+    ApiKey.CREATE_ACLS: lambda answer: answer.results[0].error_code,
+    ApiKey.INIT_PRODUCER_ID: lambda answer: answer.error_code,
+}
+_ELECTION = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+
+
+class NodeClient(Client):
+    """Repeats a change that a metadata election has interrupted, as real clients do."""
+
+    def call(self, api, version, request, timeout=TIMEOUT_S):
+        for _ in range(ATTEMPTS_MAX):
+            answer = super().call(api, version, request, timeout)
+            if api not in _REPEATABLE or _REPEATABLE[api](answer) not in _ELECTION:
+                break
+        return answer
+
+    def create_topic(self, name=None, partitions=1, **configs):
+        name, created = name or fresh(), {0}
+        for _ in range(ATTEMPTS_MAX):
+            entry = self.try_create_topic(name, partitions, **configs)
+            if entry.error_code not in _ELECTION:
+                break
+            created.add(ErrorCode.TOPIC_ALREADY_EXISTS)
+        assert entry.error_code in created, entry
+        return name
 
 
 class ShippedCluster:
@@ -129,7 +161,7 @@ class ShippedCluster:
     def client(self, node_id=None, account=None) -> Client:
         """A connection to exactly one node, by default the first that runs."""
         node = self[self.running[0] if node_id is None else node_id]
-        return Client(node.connection(self._protocols[0], account))
+        return NodeClient(node.connection(self._protocols[0], account))
 
     def until(self, condition, what=""):
         """Wait for a true result, and return it."""
