@@ -89,7 +89,11 @@ class Leadership:
         """Whether a follower needs what this log no longer has."""
         if position.end < log.log_start_offset:
             return True
-        return misses_tombstones(log, position) and node not in self.counted
+        # Only committed tombstones are dropped. A counted follower that ends below one has lost its tail
+        # in a crash of which this row does not know yet.
+        return misses_tombstones(log, position) and (
+            node not in self.counted or position.end < log.tombstones_end
+        )
 
     def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
         """Take an accepted position. A follower that must cut or begin anew has nothing that counts."""

@@ -146,6 +146,11 @@ def test_rare_histories(history):
     history()
 
 
+@pytest.mark.parametrize("seed", [5415, 6183, 11847, 16119])
+def test_a_follower_that_lost_its_tail_and_still_counts_keeps_no_deleted_value(seed):
+    assert simulate([seed])["restarts"]
+
+
 @pytest.mark.parametrize("rule", RULES)
 def test_without_the_rule_a_check_fails(rule, monkeypatch):
     switch_off(rule, monkeypatch)
