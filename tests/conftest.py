@@ -135,3 +135,11 @@ def java() -> JavaPrograms:
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
     return ClientAuthority(tmp_path_factory.mktemp("clients"))
+
+
+@pytest.fixture
+def no_collection():
+    """For tests that count calls: a garbage collection would add those of its callbacks and finalisers."""
+    gc.disable()
+    yield
+    gc.enable()

@@ -293,6 +293,7 @@ async def test_what_was_written_is_synced_within_the_interval() -> None:
     assert sink.synced == 1
 
 
+@pytest.mark.usefixtures("no_collection")
 async def test_a_repeated_decision_is_only_counted() -> None:
     """It is on the hot path, so it may cost one call in the trail and one in its counters."""
     world = await memory_world((MemorySink(), True))

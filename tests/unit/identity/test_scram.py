@@ -290,6 +290,7 @@ class TestUnknownUsers:
         assert len(set(calls.values())) == 1
         assert calls["alice"] > 0
 
+    @pytest.mark.usefixtures("no_collection")
     def test_the_first_answer_makes_the_same_calls(self) -> None:
         """Those of every function, ours and built in: what could take another time is not there."""
 

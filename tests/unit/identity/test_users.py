@@ -192,6 +192,7 @@ class TestSessions:
         assert users.no_longer_valid(Credential("token", "mallory"), ("x",)) is None
 
 
+@pytest.mark.usefixtures("no_collection")
 async def test_a_first_answer_takes_as_much_work_whoever_asks() -> None:
     """Known to the metadata or the file, disabled, with another mechanism, or unknown: counted in calls, as a
     measured time would depend on the machine."""

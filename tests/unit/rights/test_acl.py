@@ -154,6 +154,7 @@ def _calls_of_cold_answers(rules: list[AclBinding]) -> int:
     return calls
 
 
+@pytest.mark.usefixtures("no_collection")
 def test_ten_thousand_rules_cost_what_ten_cost() -> None:
     few, many = _calls_of_cold_answers(many_rules(10)), _calls_of_cold_answers(many_rules(10_000))
     assert many < few * 2

@@ -215,6 +215,7 @@ def _cold_calls(roles: int) -> int:
     return calls
 
 
+@pytest.mark.usefixtures("no_collection")
 def test_the_roles_of_others_cost_nothing() -> None:
     assert _cold_calls(3_000) < _cold_calls(10) * 1.2
 
