@@ -132,3 +132,9 @@ def store_first_dirty_offset(files: Files, directory: str, offset: int) -> None:
     """
     content = framed_file.encode(CHECKPOINT_MAGIC, CHECKPOINT_VERSION, _offset.pack(offset))
     framed_file.replace(files, f"{directory}/{CHECKPOINT_NAME}", content)
+
+
+def raised_mark(mark: int, dropped_end: int) -> int:
+    """A log's `tombstones_end` after a drop. It rises even for a drop below it, because a follower that is
+    being copied anew shows by an equal mark that it has missed nothing."""
+    return max(mark + 1, dropped_end)

@@ -52,6 +52,7 @@ class PartitionLog(LogStore):
             or self.truncating
             or not self.config.compacted
             or self.size_bytes == 0
+            or self.tombstones_end > self.high_watermark()  # A half-made copy could drop no tombstone.
         ):
             return None
         loaded = self.usable()

@@ -629,6 +629,11 @@ class LogStore:
             return False
         if not self.context.files.exists(prepared.path):
             return False  # a truncation has reopened the log, which removes unfinished copies
+        if self.context.replicated and prepared.tombstones_end:
+            mark = compaction_swap.raised_mark(self.tombstones_end, prepared.tombstones_end)
+            if mark > self.high_watermark():
+                return False  # followers in the synced set must not end below the mark
+            self.tombstones_end = mark
         loaded.replacing = True
         return await self.context.to_its_end(self._replace(loaded, replaced, prepared))
 
@@ -643,7 +648,6 @@ class LogStore:
         bases = {segment.base_offset for segment in replaced}
         try:
             if context.replicated and prepared.tombstones_end:
-                self.tombstones_end = max(self.tombstones_end, prepared.tombstones_end)
                 await context.checkpoints.save(self)
                 self.check_usable()
             # Save this first, so that a gap at the segment's end does not look like a loss after a crash.

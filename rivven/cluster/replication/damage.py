@@ -61,7 +61,11 @@ class Damage:
             self._repairs.add(replica)
 
     def _unreported(self, replica: Replica) -> bool:
-        return not replica.log.online and self._reported.get(replica, 0) < replica.node_epoch
+        if replica.log.online:
+            return False
+        row, node_id = replica.row, self._membership.node_id
+        forgotten = row is not None and not replica.busy and following.failure_is_forgotten(row, node_id)
+        return forgotten or self._reported.get(replica, 0) < replica.node_epoch
 
     def _may_renew(self, replica: Replica) -> bool:
         if replica.log.online or replica.busy or replica.disputed or replica.row is None:

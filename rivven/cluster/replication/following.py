@@ -42,6 +42,11 @@ def may_lose_committed(log: LogView, high_watermark: int, row: Row) -> bool:
     return row.unclean_epoch > log.epoch_for_offset(high_watermark - 1)
 
 
+def failure_is_forgotten(row: Row, node_id: int) -> bool:
+    """Whether a damaged copy must be reported again. It was moved away and back before its node noticed."""
+    return node_id in row.replicas and node_id not in row.failed
+
+
 def may_renew(row: Row, node_id: int, *, reported: bool) -> bool:
     """Whether a damaged copy may become an empty one. Until its failure is committed, a leader may still put
     it into the synced set for what it had."""

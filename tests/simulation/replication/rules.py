@@ -32,6 +32,7 @@ from rivven.cluster.replication import following
 from rivven.cluster.replication.leading import Leadership
 from rivven.cluster.replication.messages import Diverged, Position, Restart
 from rivven.errors import RivvenError
+from rivven.log.compaction_swap import raised_mark
 from rivven.log.epochs import LeaderEpochs
 
 PARTITION = UUID(int=1), 0
@@ -88,9 +89,10 @@ class Log:
 
     def compact(self):
         for tombstone in range(self.log_start_offset | 3, self.saved, 4):
-            if tombstone not in self.compacted:
+            mark = raised_mark(self.tombstones_end, tombstone + 1)
+            if tombstone not in self.compacted and mark <= self.high_watermark:
                 self.compacted |= {tombstone - 3, tombstone}
-                self.tombstones_end = max(self.tombstones_end, tombstone + 1)
+                self.tombstones_end = mark
 
 
 class Broker:
@@ -237,9 +239,10 @@ class World:
             self.fetch(broker, self.brokers[row.leader])
 
     def mend(self, broker, row):
-        if following.may_renew(row, broker.id, reported=broker.reported == broker.epoch):
+        reported = broker.reported == broker.epoch and not following.failure_is_forgotten(row, broker.id)
+        if following.may_renew(row, broker.id, reported=reported):
             self.renew(broker)
-        elif broker.reported != broker.epoch and not broker.deaf:
+        elif not reported and not broker.deaf:
             command = p.FailReplicas(broker.id, broker.epoch, (PARTITION,))
             if not self.calm and self.random.random() < 0.3:
                 self.delayed.append(partial(self.decide, command))

@@ -345,6 +345,19 @@ async def test_a_follower_that_missed_a_tombstone_begins_anew_and_reaches_the_en
 
 
 @simulated
+async def test_a_tombstone_below_an_inherited_mark_goes_only_when_the_mark_can_rise(world):
+    await world.topic((1,), cleanup_policy="compact")
+    await world.produce((b"a", None))
+    log = world.copy(1).log
+    log.tombstones_end = 2
+    for kept, mark in ((True, 2), (True, 2), (False, 3)):
+        for _ in range(2):
+            await world.compact(log)
+        assert (0 in await world.read(world.copy(1)), log.tombstones_end) == (kept, mark)
+        await world.produce(B)
+
+
+@simulated
 async def test_compaction_waits_for_a_follower_only_while_it_comes_further(world):
     topic_id = await world.topic((1,), cleanup_policy="compact")
     await world.produce(A, A)

@@ -12,6 +12,7 @@ import pytest
 from rivven.cluster.metadata import placement, rows
 from rivven.cluster.replication import following, leading
 from rivven.cluster.replication.leading import Leadership
+from rivven.log.compaction_swap import raised_mark
 from tests.simulation.replication.rules import KINDS, PARTITION, World
 
 SEEDS = 10 * int(os.environ.get("RIVVEN_SIM_SEEDS", "100"))
@@ -54,6 +55,8 @@ RULES = {
     "logs are compared by epoch": (leading.divergence, "epoch == position.last_epoch and ", ""),
     "dropped tombstones restart a follower": (leading.misses_tombstones, "own != theirs", "False"),
     "a follower restarts only once": (leading.misses_tombstones, "own != theirs", "True"),
+    "every drop raises the mark": (raised_mark, "mark + 1", "mark"),
+    "a forgotten failure is reported again": (following.failure_is_forgotten, "not in row.failed", "< 0"),
     "the leader's own disk counts": (
         Leadership.committed_end,
         "log.acknowledgeable_end",
@@ -138,6 +141,8 @@ HISTORIES = {
     "who joins has not started again": a_crash_overtakes_the_request,
     "a cancelled move begins a leader epoch": the_leader_misses_a_cancelled_move,
     "a request is repeated unchanged": a_request_comes_after_its_follower_is_gone,
+    "every drop raises the mark": lambda: simulate([82477]),
+    "a forgotten failure is reported again": lambda: simulate([83203]),
 }
 
 
