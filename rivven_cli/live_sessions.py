@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+import click
+
 from rivven_cli.session import Session
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -17,6 +19,7 @@ class LiveSessions:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._down: list[int] = []
         self._missed: ClientFailed | None = None
 
     @cached_property
@@ -25,6 +28,11 @@ class LiveSessions:
         found = self._session.admin.get("/v1/cluster")
         if not found.get("clustered"):
             return {"": None}
+        self._down = [
+            node["id"]
+            for node in found["nodes"]
+            if node["state"] == "down" and node["id"] != found["node_id"]
+        ]
         running = {
             f"{node['id']}/": node["admin"] for node in found["nodes"] if node["state"] in ("up", "silent")
         }
@@ -50,6 +58,16 @@ class LiveSessions:
             else:
                 found += [live | {"id": prefix + live["id"]} for live in own]
         return found
+
+    def report_gaps(self) -> None:
+        """Like `require_complete`, but also warns of the nodes that were not asked."""
+        for node in self._down:
+            click.echo(
+                f"rivven: node {node} counts as down and was not asked. If it is only cut off, it may have"
+                " sessions: ask it with --admin-url.",
+                err=True,
+            )
+        self.require_complete()
 
     def require_complete(self) -> None:
         if self._missed is not None:

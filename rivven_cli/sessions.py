@@ -29,7 +29,7 @@ def list_(session: Session, principal: str | None, output: str) -> None:
     wanted, everywhere = None if principal is None else _principal(principal), LiveSessions(session)
     rows = [_row(live) for live in everywhere.fetch() if wanted in (None, live["principal"])]
     show_rows(output, rows, _COLUMNS)
-    everywhere.require_complete()
+    everywhere.report_gaps()
 
 
 @session.command("kill")
@@ -53,12 +53,12 @@ def kill(
         name = _principal(principal)
         chosen = [live["id"] for live in everywhere.fetch() if live["principal"] == name]
         if not chosen:
-            everywhere.require_complete()
+            everywhere.report_gaps()
             raise CommandFailed(f"{name} has no session", "", Exit.NOT_FOUND)
     if dry_run:
         rows = [_row(live) for live in everywhere.fetch() if live["id"] in chosen]
         show_rows(output, rows, _COLUMNS)
-        everywhere.require_complete()
+        everywhere.report_gaps()
         return
     confirm(f"End {len(chosen)} session{'s' if len(chosen) != 1 else ''}?", yes)
     for live in chosen:
@@ -69,7 +69,7 @@ def kill(
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
     done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
-    everywhere.require_complete()
+    everywhere.report_gaps()
 
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:

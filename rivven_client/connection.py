@@ -152,7 +152,7 @@ class Connection:
                     self._admin.poll(0)
                 self.check()
                 waiting = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._ALL_BROKERS_DOWN)
-                if error.args[0].code() not in waiting:
+                if error.args[0].code() not in (*waiting, KafkaError._DESTROY_BROKER):
                     raise failure from None
                 if time.monotonic() > deadline:
                     raise self._better(failure) from None

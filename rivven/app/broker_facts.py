@@ -105,5 +105,6 @@ def _entry(fact: Fact, source: ConfigSource) -> ConfigEntry:
     name, kind, value, doc = fact
     setting = Setting(name=name, type=kind, default=value, doc=doc, mutable=False)
     text = setting.format(value)
-    places = () if text is None else (Synonym(name, text, source),)
-    return ConfigEntry(setting, text, source, True, places)
+    if text is None:
+        return ConfigEntry(setting, None, ConfigSource.DEFAULT, True, ())
+    return ConfigEntry(setting, text, source, True, (Synonym(name, text, source),))
