@@ -30,6 +30,7 @@ from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.service import NodeMembership, storage_failure
 from rivven.cluster.metadata.audit_heads import KeepAuditHead
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
+from rivven.cluster.metadata.key_orders import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
 from rivven.cluster.metadata.placement import AlterSynced
 from rivven.cluster.metadata.service import MetadataService
@@ -60,7 +61,7 @@ _log = logging.getLogger("rivven.cluster")
 _ROUTINE = (AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
 """Commands that nodes send by themselves all day, and that grant nobody anything."""
 
-_SUBJECTS = ("name", "user", "token_id", "topic_id", "node_id", "fingerprint")
+_SUBJECTS = ("operation", "name", "user", "token_id", "topic_id", "node_id", "fingerprint")
 """The fields that say what a command is about. None of them is secret."""
 
 
@@ -317,6 +318,10 @@ class Cluster:
         """The client's node has recorded who asked. This line remains even if that node is not honest."""
         if isinstance(command, _ROUTINE):
             return
+        about = command.order if isinstance(command, GiveOrder) else command
+        details = {name: str(getattr(about, name)) for name in _SUBJECTS if hasattr(about, name)}
+        if getattr(command, "validate_only", False):
+            details["validate_only"] = "true"
         self._trail.event(
             AuditEvent(
                 "cluster_change",
@@ -325,7 +330,7 @@ class Cluster:
                 FAILURE if isinstance(reply, BaseException) else SUCCESS,
                 principal=f"node:{peer.node_id}",
                 client_ip=peer.host,
-                details={name: str(getattr(command, name)) for name in _SUBJECTS if hasattr(command, name)},
+                details=details,
             )
         )
 

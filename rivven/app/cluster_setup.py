@@ -18,7 +18,7 @@ from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
-from rivven.cluster.metadata.holders import TopicHolders
+from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import MemberKeys, claim_of
 from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, member_of
@@ -96,8 +96,13 @@ def _take_over_security(
     if (encryption := storage.encryption) is not None:
         keks = {claim_of(encryption.provider.name, kek) for kek in encryption.topic_keys.kek_ids()}
         image.apply(MemberKeys(node.member, tuple(sorted(keks))))
-        for topic_id in {partition.topic_id for partition in replicas if partition.log.plaintext_history}:
-            image.apply(TopicHolders(topic_id, (node.member,), (node.member,)))
+        plain = {partition.topic_id for partition in replicas if partition.log.plaintext_history}
+        stored = encryption.topic_keys.stored()
+        for holders in image.of(Holders).events():
+            keys = stored.get(holders.topic_id)
+            names = (*(holders.key_names or ()), *((keys.key_name, *keys.former_names) if keys else ()))
+            had_plain = (node.member,) if holders.topic_id in plain else holders.plain
+            image.apply(TopicHolders(holders.topic_id, (node.member,), had_plain, tuple(sorted(set(names)))))
 
 
 class Recovery(NamedTuple):

@@ -134,9 +134,11 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
         return whole
     if not isinstance(fields.get("parts"), list):
         raise CertificateRefused("it is the part of one node, and says nothing about the other copies")
+    signers: dict[str, int] = {}
+    holders: set[int] = set()
     for number, part in enumerate(fields["parts"], 1):
         try:
-            verify(canonical(part), public_pem)
+            key_id = verify(canonical(part), public_pem).key_id
         except CertificateRefused as error:
             raise CertificateRefused(f"part {number}: {error}") from None
         owner = part.get("part_of", {})
@@ -144,6 +146,12 @@ def verify_whole(content: bytes, public_pem: bytes) -> Verified:
             raise CertificateRefused(f"part {number} belongs to another erasure")
         if fields["state"] == COMPLETE != part["state"] and owner["node"] not in fields["not_covered"]:
             raise CertificateRefused(f"part {number} is not complete")
+        if signers.setdefault(key_id, owner["node"]) != owner["node"]:
+            raise CertificateRefused(f"part {number} is signed with the key of node {signers[key_id]}")
+        holders.update(owner.get("nodes", ()))
+    awaited = () if fields["state"] == COMPLETE else fields["waiting_for"]
+    if missing := holders.difference(signers.values(), awaited, fields["not_covered"]):
+        raise CertificateRefused(f"the part of node {min(missing)} is missing")
     return whole
 
 

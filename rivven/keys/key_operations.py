@@ -137,11 +137,13 @@ class KeyOperations:
 
     def progress(self) -> Sequence[RewriteProgress]:
         """Topics whose re-encryption was asked for since the start, or before and not finished."""
-        found = []
+        found, asked = [], set(self._topic_keys.rewriting())
         for topic in self._metadata.image.topics.values():
             state = self._reencryptor.progress(topic.topic_id)
             if state is not None:
                 found.append(_shown(topic, state.done_bytes, state.left_bytes, state.finished, state.problem))
+            elif topic.topic_id in asked:
+                found.append(_shown(topic, 0, 0, False, ""))
         return found
 
     async def rewrites(self) -> Sequence[RewriteProgress]:

@@ -13,6 +13,7 @@ from tests.conformance.keys_commands import MARKER, KeysCommand, found_in
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.on_disk import segments
+from tests.shipped.trail import wait_for
 from tests.shipped.transit import DENIED, ROOT_TOKEN, Key, TransitServer
 
 pytestmark = pytest.mark.cluster
@@ -78,6 +79,7 @@ def test_no_disk_has_the_text_and_shredding_waits_for_a_node_that_is_away(tmp_pa
         first = keys.json("shred", "--topic", "erased", "--yes")
         assert (first["state"], first["waiting_for"]) == ("pending", [3])
         assert listed(keys)["problem"] == "node 3: away"
+        assert "node 3 counts as down" in keys.run("session", "list").stderr
         cluster.start()
         last = verified(KeysCommand(cluster[3]), first["certificate_id"])
         assert (last["state"], signers(last), last["not_covered"]) == ("complete", [1, 2, 3], [])
@@ -122,6 +124,41 @@ def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
         cluster.start()
         assert not list(tmp_path.rglob(f"*{deleted}*"))
         assert sum(path.is_file() for path in tmp_path.rglob(f"*{kept}*")) == 2
+
+
+@pytest.mark.slow
+def test_a_node_that_never_got_its_copy_destroys_no_kek_of_another_name(tmp_path):
+    with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
+        keys = KeysCommand(cluster[2])
+        for name in ("erased", "kept"):
+            keys("rotate", "--key", name)
+        wanted = {"operation": "rotate", "name": "kept"}.items()
+        wait_for(cluster[1], lambda e: e["action"] == "forwarded" and wanted <= e.get("details", {}).items())
+        written(cluster, "kept", [2], encryption_key="kept")
+        before = {kek["key_id"] for kek in keys.keks() if kek["name"] == "erased"}
+        cluster[2].stop()
+        written(cluster, "erased", [1, 2], encryption_key="erased", min_insync_replicas="1")
+        first = KeysCommand(cluster[1]).json("shred", "--topic", "erased", "--yes")
+        cluster.start()
+        last = verified(KeysCommand(cluster[2]), first["certificate_id"])
+        assert (last["state"], signers(last)) == ("complete", [1, 2])
+        destroyed = {kek["key_id"] for part in last["parts"] for kek in part["key_encryption_keys"]}
+        assert len(before) == 2 and before <= destroyed
+        assert all(kek.startswith("erased:") for kek in destroyed)
+
+
+@pytest.mark.slow
+def test_a_node_whose_copy_moves_away_during_a_reencryption_drops_the_old_key(tmp_path):
+    slow = encrypted(reencrypt_bytes_per_second=64 << 10)
+    with ShippedCluster(tmp_path, 2, extra=lambda node: slow if node == 2 else encrypted()) as cluster:
+        keys = KeysCommand(cluster[1])
+        written(cluster, "orders", [1, 2])
+        for _ in range(20):
+            write(cluster, "orders", bytes(500_000))
+        assert not keys.json("reencrypt", "--topic", "orders")["finished"]
+        move(cluster, "orders", [1])
+        cluster.until(lambda: keys.web.get("/v1/keys/reencryption").json["items"][0]["finished"])
+        assert keys.topic("orders")["topic_keys"] == 2
 
 
 @pytest.mark.slow

@@ -16,13 +16,17 @@ from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
 from rivven.cluster.metadata.rows import Row
 from rivven.cluster.metadata.topics import Placed, Topic, TopicConfigsChanged, TopicDeleted, Topics
 
+KEY_SETTING = "encryption.key"
+
 
 class TopicHolders(Struct, frozen=True, gc=False):
-    """`plain` are the members that had their copy while it was not encrypted."""
+    """`plain` are the members that had their copy while it was not encrypted. `key_names` are the values
+    that `encryption.key` has had; None in older snapshots, which do not know them."""
 
     topic_id: UUID
     members: tuple[int, ...] = ()
     plain: tuple[int, ...] = ()
+    key_names: tuple[str, ...] | None = None
 
 
 class Holders:
@@ -51,15 +55,18 @@ class Holders:
                     self._note(topic, topic.rows, nodes)
 
     def _note(self, topic: Topic, rows: Iterable[Row], nodes: Nodes) -> None:
-        old = self.by_topic.get(topic.topic_id) or TopicHolders(topic.topic_id)
+        old = self.by_topic.get(topic.topic_id) or TopicHolders(topic.topic_id, key_names=())
         members, plain, own = set(old.members), set(old.plain), topic.configs.get(ENCRYPTED)
         for node_id in {node_id for row in rows for node_id in row.replicas}:
             if (node := nodes.by_id.get(node_id)) and node.member:
                 members.add(node.member)
                 if not (node.encrypts if own is None else own == "true"):
                     plain.add(node.member)
+        names, name = old.key_names, topic.configs.get(KEY_SETTING, "")
+        if names is not None and name not in names:
+            names = (*names, name)
         self.by_topic[topic.topic_id] = TopicHolders(
-            old.topic_id, tuple(sorted(members)), tuple(sorted(plain))
+            old.topic_id, tuple(sorted(members)), tuple(sorted(plain)), names
         )
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:

@@ -44,7 +44,7 @@ class MemberKeys(Struct, frozen=True):
 
 
 class KeyOrder(Struct, frozen=True):
-    """`name` is that of the key or the topic. The leader fills in the last three fields."""
+    """`name` is that of the key or the topic. The leader fills in the last four fields."""
 
     id: str
     operation: KeyOperation
@@ -55,6 +55,7 @@ class KeyOrder(Struct, frozen=True):
     requested_ms: int = 0
     members: tuple[int, ...] = ()
     plain: tuple[int, ...] = ()
+    key_names: tuple[str, ...] | None = None
 
 
 class OrderPart(Struct, frozen=True):
@@ -165,7 +166,7 @@ class KeyOrders:
                 " destroying keys does not reach copies of that; --accept-plaintext-history goes on and"
                 " states it in the certificate"
             )
-        order = replace(order, members=holders.members, plain=holders.plain)
+        order = replace(order, members=holders.members, plain=holders.plain, key_names=holders.key_names)
         return (*self._dropped(finished), order, *deleted), order
 
     def _dropped(self, finished: list[KeyOrder]) -> Iterator[OrderDropped]:

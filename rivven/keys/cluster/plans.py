@@ -11,6 +11,7 @@ import logging
 from uuid import UUID
 
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.core.turns import pausing
@@ -87,8 +88,9 @@ class ErasurePlans:
             async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config))
         ]
         key_ids = {segment.topic_key_id for part in partitions for segment in part.segments}
-        if stored is None:  # A copy of the key store may have its keys, under any name.
-            names = ("", *(await asyncio.to_thread(self._files.keks)).values())
+        if stored is None:  # A copy of the key store may have its keys, under any name that it has had.
+            known = ("", *(await asyncio.to_thread(self._files.keks)).values())
+            names = tuple(name for name in known if order.key_names is None or name in order.key_names)
         else:
             names = (stored.key_name, *stored.former_names)
             key_ids.update(key_id.hex() for key_id in stored.key_ids)
@@ -104,6 +106,10 @@ class ErasurePlans:
             topic_key_ids=tuple(sorted(filter(None, key_ids))),
             old_keks=() if stored is None else (OldKek(stored.key_name, stored.wrapped.key_id),),
             accepted_plaintext=order.accept_plaintext,
-            part_of={"certificate_id": order.id, "node": self._metadata.node_id},
+            part_of={
+                "certificate_id": order.id,
+                "node": self._metadata.node_id,
+                "nodes": sorted(set(map(node_of, order.members))),
+            },
         )
         return Plan(erasure, tuple(dict.fromkeys(names)))

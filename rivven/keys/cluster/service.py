@@ -13,13 +13,14 @@ from typing import Any, TypeVar
 from msgspec import Struct, msgpack
 
 from rivven.cluster.links import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
+from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.key_orders import GiveOrder, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.claims import KEY_SETTING, KeyClaims
+from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
 from rivven.keys.erasure import Erasure

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import node_of
 from rivven.keys.inventory import NOTHING, KeyInventory, Stored, TopicKeyUse
 from rivven.keys.operations import RewriteProgress
 
@@ -58,7 +59,10 @@ def total_progress(
             by_topic.setdefault(progress.topic_id, []).append(replace(progress, problem=problem))
     totals = []
     for topic_id in by_topic.keys() & image.topics_by_id.keys():
-        parts, missing = by_topic[topic_id], _missing(_hosts(topic_id, image), answers)
+        # A node whose copy has moved away still has keys of the topic.
+        holders = filter(image.nodes.has_member, image.of(Holders).by_topic[topic_id].members)
+        nodes = _hosts(topic_id, image).union(map(node_of, holders))
+        parts, missing = by_topic[topic_id], _missing(nodes, answers)
         total = replace(
             parts[0],
             done_bytes=sum(part.done_bytes for part in parts),

@@ -7,17 +7,19 @@ import logging
 import zlib
 from contextlib import suppress
 from typing import Any
+from uuid import UUID
 
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent
 from rivven.audit.trail import AuditTrail
+from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.key_orders import OPEN_ORDERS_MAX, KeyOrder, KeyOrders, OrderPart, ReportPart
 from rivven.cluster.metadata.nodes import NodeEvent
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicCreated
+from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
 from rivven.cluster.replicas import Replicas
 from rivven.errors import RivvenError
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.claims import KEY_SETTING, KeyClaims
+from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.plans import ErasurePlans, part_id
 from rivven.keys.erasure_certificate import COMPLETE
 from rivven.keys.erasure_files import ErasureFiles
@@ -62,6 +64,7 @@ class OrderWorker:
         self.problems: dict[str, str] = {}
         """Why an order waits, by id."""
         self._archived: set[str] = set()
+        self._rewriting: set[UUID] = set()
         self._alone = asyncio.Lock()
         self._changed = asyncio.Event()
         metadata.on_commit(self._committed)
@@ -73,7 +76,8 @@ class OrderWorker:
     def _committed(self, events: tuple[Any, ...]) -> None:
         for event in events:
             named = isinstance(event, TopicCreated | TopicConfigsChanged) and KEY_SETTING in event.configs
-            if named or isinstance(event, _WAKING):
+            moved = isinstance(event, Placed) and event.topic_id in self._rewriting
+            if named or moved or isinstance(event, _WAKING):
                 self._changed.set()
 
     async def follow(self) -> None:
@@ -105,6 +109,7 @@ class OrderWorker:
             try:
                 await self._archive()
                 await self._claims.renew()
+                await self._finish_without_copies()
             except RivvenError as error:
                 _log.error("this node's keys and certificates are not up to date: %s", error)
 
@@ -140,6 +145,19 @@ class OrderWorker:
             elif self._topic_keys.newest(topic.topic_id):
                 await self._topic_keys.retire(topic.topic_id, self._topic_keys.older(topic.topic_id))
         return None
+
+    async def _finish_without_copies(self) -> None:
+        """End the re-encryptions whose last copy has moved away. One that returns gets the newest key."""
+        self._rewriting = set(self._topic_keys.rewriting())
+        for topic_id in self._rewriting:
+            image = self._metadata.image
+            topic = image.topics_by_id.get(topic_id)
+            if topic is None or any(self._metadata.node_id in row.replicas for row in topic.rows):
+                continue
+            await self._replicas.sync_with(image, [topic_id])
+            if all(stored != topic_id for stored, _ in self._replicas.directory.stored()):
+                await self._topic_keys.retire(topic_id, self._topic_keys.older(topic_id))
+                await self._topic_keys.set_rewriting(topic_id, False)
 
     async def _erase(self, order: KeyOrder) -> None:
         assert order.topic_id is not None

@@ -1,4 +1,4 @@
-"""The node that puts a cluster's certificate together cannot vouch for the parts of others."""
+"""A cluster's certificate is valid only if each part is, and if it has all the parts that they name."""
 
 import json
 import os
@@ -24,20 +24,25 @@ def test_each_part_is_checked(tmp_path):
     )
     pems = [signing.public_keys()[0].pem.encode() for signing in (one, two)]
 
-    def whole(order_id=ORDER.id, until_ms=None, **changes):
-        keks, owner = (OldKek("", "k1", True, until_ms),), {"certificate_id": order_id, "node": 2}
+    def whole(order_id=ORDER.id, until_ms=None, signers=((2, two), (1, one)), waiting=(), lost=(), **changes):
+        keks, parts = (OldKek("", "k1", True, until_ms),), []
         facts = ("part", "cluster", ORDER.topic_id, "orders", "admin", 0, "file", (), (), keks, False)
-        part = json.loads(two.certificate(Erasure(*facts, finished_ms=1, part_of=owner))) | changes
-        return one.signed(
-            ClusterErasure("cluster", ORDER, [zlib.compress(json.dumps(part).encode())], [], []).fields()
-        )
+        for node, signing in signers:
+            owner = {"certificate_id": order_id, "node": node, "nodes": [1, 2]}
+            part = json.loads(signing.certificate(Erasure(*facts, finished_ms=1, part_of=owner))) | changes
+            parts.append(zlib.compress(json.dumps(part).encode()))
+        return one.signed(ClusterErasure("cluster", ORDER, parts, list(waiting), list(lost)).fields())
 
     assert verify_whole(whole(), b"".join(pems)).fields["state"] == "complete"
+    for excuse in ("waiting", "lost"):
+        verify_whole(whole(signers=[(2, two)], **{excuse: [1]}), b"".join(pems))
     for content, keys, reason in [
         (whole(), pems[:1], "part 1: it was signed with key"),
         (whole(topic_keys=["more"]), pems, "part 1: the signature does not match"),
         (whole(order_id="other"), pems, "another erasure"),
         (whole(until_ms=9), pems, "part 1 is not complete"),
+        (whole(signers=[(2, two)]), pems, "the part of node 1 is missing"),
+        (whole(signers=[(1, one), (2, one)]), pems, "part 2 is signed with the key of node 1"),
     ]:
         with pytest.raises(CertificateRefused, match=reason):
             verify_whole(content, b"".join(keys))
