@@ -2,6 +2,21 @@
 # It is built from the lock file: what is in the image is what the tests ran with.
 ARG BASE=docker.io/library/python:3.13-slim
 
+FROM ${BASE} AS rust
+# Debian 12 has a Rust that is new enough only under another name.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
+    "$(grep -q bookworm /etc/os-release && echo cargo-web || echo cargo)"
+WORKDIR /source
+COPY requirements-engine.lock ./
+COPY native native
+RUN python3 -m venv /opt/maturin \
+    && /opt/maturin/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements-engine.lock \
+    && /opt/maturin/bin/maturin build --release --locked --manifest-path native/Cargo.toml --out /wheels
+
+# The Raft engine of a cluster. To take the wheel that `make dist` has built: --build-context engine=dist
+FROM scratch AS engine
+COPY --from=rust /wheels /
+
 FROM ${BASE} AS build
 # With a compiler the checks of produced records are compiled; without one they run in Python.
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
@@ -18,7 +33,8 @@ COPY rivven rivven
 COPY rivven_client rivven_client
 COPY rivven_cli rivven_cli
 COPY rivven_keys rivven_keys
-RUN /opt/rivven/bin/python -m pip install --no-cache-dir --no-deps --no-build-isolation . \
+COPY --from=engine /rivven_raft-*.whl ./
+RUN /opt/rivven/bin/python -m pip install --no-cache-dir --no-deps --no-build-isolation . ./rivven_raft-*.whl \
     && /opt/rivven/bin/python -m compileall -q /opt/rivven
 
 FROM ${BASE}
@@ -28,7 +44,7 @@ RUN mkdir -p /var/lib/rivven && chown 1000:1000 /var/lib/rivven
 USER 1000:1000
 WORKDIR /var/lib/rivven
 VOLUME /var/lib/rivven
-EXPOSE 9092 9094
+EXPOSE 9092 9094 9393
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rivven"]
 CMD ["server", "--config", "/etc/rivven/rivven.yaml"]
