@@ -502,6 +502,14 @@ metrics:
   # Its address; loopback, as nobody authenticates there.
   bind: 127.0.0.1:9644
 
+# OpenTelemetry traces of requests.
+tracing:
+  # The URL that takes OTLP over HTTP, usually ending in /v1/traces. It must be https unless it is on
+  # this machine. Without it, nothing is traced.
+  endpoint: null
+  # The share of requests that are traced.
+  sample_ratio: 0.01
+
 # Logs.
 logging:
   # One JSON object a line, or text. One of: json, human.

@@ -27,7 +27,14 @@ settings.load_profile("shared")
 
 # The broker and the CLI read these; a developer's own values must not reach a test. Without bytecode every
 # command that a test starts would compile what it imports. Unbuffered output would hide a missing flush.
-_FOREIGN = ("RIVVEN_", "PYTHONWARNINGS", "PYTHONDONTWRITEBYTECODE", "PYTHONUNBUFFERED")
+_FOREIGN = (
+    "RIVVEN_",
+    "PYTHONWARNINGS",
+    "PYTHONDONTWRITEBYTECODE",
+    "PYTHONUNBUFFERED",
+    "NOTIFY_SOCKET",
+    "OTEL_",
+)
 # These steer the suite itself.
 _OURS = (
     "RIVVEN_EVENT_LOOP",

@@ -93,6 +93,7 @@ class Administration:
         secrets: SecretService,
         healthy: Callable[[], bool],
         ready: Callable[[], bool],
+        synced: Callable[[], bool],
     ) -> None:
         """Give the routes their services. Raises StartFailed for unusable certificates."""
         if self._config.dev:
@@ -107,6 +108,7 @@ class Administration:
             metrics=self._metrics,
             healthy=healthy,
             ready=ready,
+            synced=synced,
             listeners=lambda: _listeners(self._config, network),
             certificates=tls.server_chains,
         )

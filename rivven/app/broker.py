@@ -35,6 +35,7 @@ from rivven.app.network import Network, asks_for_certificates
 from rivven.app.process import settle_after_growth
 from rivven.app.secrets import decoy_key, token_key
 from rivven.app.storage import Storage
+from rivven.app.tracing import Tracing
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.service import MetadataService
@@ -81,6 +82,7 @@ class Broker:
         self._tasks = Tasks()
         self._requests = Tasks()
         self._metrics = Metrics({int(key): key.name for key in ApiKey})
+        self._tracing = Tracing(config)
         self._network = Network(config)
         self._sessions = Sessions()
         self._client_workers = WorkerPool()
@@ -272,6 +274,7 @@ class Broker:
             ),
             healthy=lambda: bool(self.health()["healthy"]),
             ready=self.ready,
+            synced=self._cluster.has_synced if self._cluster else lambda: True,
         )
 
     def _serve_kafka(
@@ -311,7 +314,7 @@ class Broker:
         )
         limiting = Limiting(config, metadata, self._clock, self._metrics)
         dispatch = Dispatch(
-            build_table(handlers),
+            self._tracing.traced(build_table(handlers), metadata),
             Gate(chain, self._auditing.trail),
             self._clock,
             self._metrics,
@@ -477,3 +480,4 @@ class Broker:
         await self._client_workers.close()
         await self._cleaner_workers.close()
         await self._storage.close()
+        await self._tracing.close()

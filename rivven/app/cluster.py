@@ -58,6 +58,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("rivven.cluster")
 
+SYNC_CHECK_SECONDS = 0.5
+"""Anybody may ask /syncedz, so the partitions are not examined more often than this."""
+
 _ROUTINE = (AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
 """Commands that nodes send by themselves all day, and that grant nobody anything."""
 
@@ -98,6 +101,8 @@ class Cluster:
             encrypts=config.storage.encryption.enabled,
         )
         self._listening = False
+        self._synced = False
+        self._next_sync_check = 0.0
         self._file: MemberFile | None = None
         self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
@@ -303,6 +308,21 @@ class Cluster:
     @property
     def serving(self) -> bool:
         return not (self._settings.isolated == "stop" and self.membership and self.membership.isolated)
+
+    def has_synced(self) -> bool:
+        """Whether all copies that have a leader were synced at some moment since the start. A rolling restart
+        waits for this. Later lag does not count, or a busy cluster would have no ready node."""
+        assert self._log is not None
+        if not self._synced and self._clock.monotonic() >= self._next_sync_check:
+            self._next_sync_check = self._clock.monotonic() + SYNC_CHECK_SECONDS
+            node = self._config.node.id
+            self._synced = all(
+                node in row.synced or node in row.adding or row.leader < 0
+                for topic in self._log.committed.image.topics.values()
+                for row in topic.rows
+                if node in row.replicas
+            )
+        return self._synced
 
     async def _enrol(self, command: EnrolNode) -> Node:
         assert self._log is not None

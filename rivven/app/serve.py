@@ -19,7 +19,10 @@ from pathlib import Path
 
 from rivven.app.broker import Broker
 from rivven.app.event_loop import loop_factory
+from rivven.app.host_checks import warn_about_host
 from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
+from rivven.app.systemd import notify
+from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.file_events import EVENTS
@@ -57,7 +60,7 @@ def print_failure(failure: StartFailed) -> None:
 
 
 async def _serve(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
-    raise_descriptor_limit()
+    warn_about_host(config, raise_descriptor_limit(), SystemClock())
     bound_allocator()
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
@@ -82,7 +85,9 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
     _announce(broker.ready_facts() | {"event_loop": event_loop}, ready_file)
     await broker.start_metrics()
     settle_late_imports()
+    notify(os.environ, "READY=1", "STATUS=serving")
     await stop.wait()
+    notify(os.environ, "STOPPING=1", "STATUS=finishing what is in flight")
     _log.info("stopping: finishing what is in flight")
     if not await broker.drain(config.shutdown_timeout_secs):
         _log.warning("not everything in flight was finished in %s s", config.shutdown_timeout_secs)

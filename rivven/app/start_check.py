@@ -14,6 +14,7 @@ from pathlib import Path
 from rivven.app.auditing import Auditing
 from rivven.app.engine import require_engine
 from rivven.app.network import asks_for_certificates
+from rivven.app.tracing import Tracing
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
@@ -59,6 +60,7 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
         yield require_engine
         yield partial(PeerNetwork, config, None, clock)
     yield partial(load_mechanisms, config)
+    yield partial(Tracing, config)
     yield partial(_key_provider, config)
     if config.auth.users_file is not None:
         yield partial(_users, config.auth.users_file, metrics)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.api.encryption_rule import KeyNames
+from rivven.app.host_checks import volume_hint
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
 from rivven.config.models import Config
@@ -22,7 +23,13 @@ from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
 from rivven.log.files import OsFiles
-from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, become_member, lock_directory
+from rivven.log.identity import (
+    IDENTITY_NAME,
+    DirectoryNotPermitted,
+    DirectoryRefused,
+    become_member,
+    lock_directory,
+)
 from rivven.log.reserve import DiskReserve, ReservedFiles
 from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
@@ -76,7 +83,7 @@ class Storage:
         try:
             lock = lock_directory(OsFiles(), str(self._config.data_dir))
         except DirectoryRefused as error:
-            raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+            raise self._failure(error) from None
         try:
             yield
         finally:
@@ -99,10 +106,14 @@ class Storage:
                 reserve=self.reserve,
             )
         except DirectoryRefused as error:
-            raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+            raise self._failure(error) from None
         if self.is_member:
             self.directory.become_replicated()
         return self.directory
+
+    def _failure(self, error: DirectoryRefused) -> StartFailed:
+        hint = volume_hint(self._config.data_dir) if isinstance(error, DirectoryNotPermitted) else None
+        return StartFailed(error.message, hint or error.hint, ExitCode.DATA_DIRECTORY)
 
     async def open_keys(self, tasks: Tasks) -> None:
         """Open the keys if there are any, before anything sealed is read. Raises StartFailed."""

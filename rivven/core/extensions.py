@@ -18,6 +18,7 @@ PACKAGES: Final = {
     "aws": ("boto3",),
     "cedar": ("cedarpy",),
     "oidc": ("PyJWT", "httpx"),
+    "tracing": ("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"),
     "uvloop": ("uvloop",),
     "vault": ("hvac", "requests"),
 }

@@ -200,7 +200,7 @@ RULES = (
         "the environment is read once, by the configuration",
         {
             "rivven_keys.secret_reference": "is the place",
-            "rivven.app.serve": "RIVVEN_EVENT_LOOP, which is no key of the configuration",
+            "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
             "rivven.log.workers": "the environment of its child",
             "rivven_cli.*": "profiles and overrides",

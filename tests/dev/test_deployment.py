@@ -137,17 +137,3 @@ def test_the_container_is_built_from_what_is_there_and_is_not_root() -> None:
     copied = [word for line in lines if re.match(r"COPY (?!--from)", line) for word in line.split()[1:-1]]
     assert "requirements.lock" in copied
     assert all((ROOT / name).exists() for name in copied)
-
-
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-def test_the_unit_is_valid_and_hardened(tmp_path: Path) -> None:
-    unit = tmp_path / "rivven.service"
-    text = (ROOT / "deploy" / "rivven.service").read_text()
-    unit.write_text(text.replace("/opt/rivven/bin/rivven", str(RIVVEN)))
-    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
-    assert "rivven.service" not in done.stderr, done.stderr
-    rated = subprocess.run(
-        ["systemd-analyze", "security", "--offline=true", "--threshold=20", unit],
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
-    assert rated.returncode == 0, rated.stdout[-500:]

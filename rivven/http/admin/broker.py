@@ -80,6 +80,11 @@ def routes(broker: BrokerView) -> list[Route]:
             raise Problem(503, "not ready")
         return Readiness(ready=True)
 
+    async def syncedz(call: AdminRequest) -> Readiness:
+        if not broker.synced():
+            raise Problem(503, "not synced")
+        return await readyz(call)
+
     async def listeners(call: AdminRequest) -> Listing[ListenerInfo]:
         return page(broker.listeners(), lambda topic: topic.name, _listener, call.query)
 
@@ -92,6 +97,14 @@ def routes(broker: BrokerView) -> list[Route]:
         Route("GET", "/healthz", Open("probes have no password"), healthz, "Whether data is safe", Health),
         Route(
             "GET", "/readyz", Open("probes have no password"), readyz, "Whether clients are served", Readiness
+        ),
+        Route(
+            "GET",
+            "/syncedz",
+            Open("probes have no password"),
+            syncedz,
+            "Whether clients are served, and this node's copies have caught up since its start",
+            Readiness,
         ),
         Route(
             "GET",

@@ -50,6 +50,7 @@ class BrokerView(Struct, frozen=True):
     metrics: Metrics
     healthy: Callable[[], bool]
     ready: Callable[[], bool]
+    synced: Callable[[], bool]
     listeners: Callable[[], list[ListenerView]]
     certificates: Callable[[], Mapping[str, Sequence[bytes]]]
 

@@ -1,0 +1,119 @@
+"""Spans of Produce and Fetch. Their rows are wrapped, so that a broker without tracing runs none of this."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from rivven.api.context import RequestContext
+from rivven.api.fetch import NamedTopic
+from rivven.api.table import Handler, Respond, Starter, Table
+from rivven.errors import ErrorCode
+from rivven.protocol.api import ApiKey
+from rivven.protocol.schema import Records
+
+if TYPE_CHECKING:
+    from rivven.telemetry.spans import Spans
+
+PARTITIONS_MAX = 1000
+"""A span describes only so many partitions of a request, because it is made in one turn of the loop."""
+
+LISTED_MAX = 8
+"""The most topics, and the most links, of one span."""
+
+SEARCHED_BYTES = 16384
+
+_TRACEPARENT = re.compile(rb"\x16traceparent\x6e00-([0-9a-f]{32})-([0-9a-f]{16})-")
+"""The W3C header in an uncompressed record, with the lengths of its name and value as varints. Searching for
+it spares the loop a walk over the records."""
+
+
+class _Batches:
+    """The size of a request's batches, and the trace that each begins with. It keeps no buffer."""
+
+    def __init__(self, of_partitions: Iterable[Records]) -> None:
+        buffers: list[bytes | memoryview] = []
+        for records in of_partitions:
+            if records:
+                buffers += records if isinstance(records, list) else [records]
+        self.size = sum(map(len, buffers))
+        found = (_TRACEPARENT.search(buffer, 0, SEARCHED_BYTES) for buffer in buffers[:LISTED_MAX])
+        self.links = {(int(match[1], 16), int(match[2], 16)) for match in found if match}
+
+
+class RequestTracing:
+    """`sampled` decides for each request. Clients have no say, or they could make the broker slow."""
+
+    def __init__(
+        self, spans: Spans, sampled: Callable[[], bool], topics_by_id: Callable[[], Mapping[UUID, NamedTopic]]
+    ) -> None:
+        self._spans = spans
+        self._sampled = sampled
+        self._topics_by_id = topics_by_id
+
+    def wrap(self, table: Table) -> Table:
+        rows = dict(table.rows)
+        produce, fetch = rows[ApiKey.PRODUCE], rows[ApiKey.FETCH]
+        assert produce.start is not None and fetch.handler is not None
+        rows[ApiKey.PRODUCE] = replace(produce, start=partial(self._produce, produce.start))
+        rows[ApiKey.FETCH] = replace(fetch, handler=partial(self._fetch, fetch.handler))
+        return Table(list(rows.values()))
+
+    def _produce(self, start: Starter, context: RequestContext, request: Any, respond: Respond) -> None:
+        if not self._sampled() or not request.topic_data:  # The gate has taken denied topics out.
+            start(context, request, respond)
+            return
+        topics = [topic.name for topic in request.topic_data]
+        batches = _Batches(data.records for _, data in _partitions(request.topic_data, "partition_data"))
+
+        def answered(response: Any) -> None:
+            entries = [] if response is None else _partitions(response.responses, "partition_responses")
+            respond(response)
+            self._record("produce", context, topics, batches, [entry.error_code for _, entry in entries])
+
+        start(context, request, answered)
+
+    async def _fetch(self, handler: Handler, context: RequestContext, request: Any) -> Any:
+        response = await handler(context, request)
+        if self._sampled():
+            entries = _partitions(response.responses, "partitions")
+            news = [(topic, entry) for topic, entry in entries if entry.records or entry.error_code]
+            if news or response.error_code:  # Idle consumers would otherwise fill the traces.
+                topics = [topic.topic or self._name_of(topic.topic_id) for topic, _ in news]
+                codes = [response.error_code, *(entry.error_code for _, entry in news)]
+                self._record("fetch", context, topics, _Batches(entry.records for _, entry in news), codes)
+        return response
+
+    def _name_of(self, topic_id: UUID) -> str:
+        topic = self._topics_by_id().get(topic_id)
+        return str(topic_id) if topic is None else topic.name
+
+    def _record(
+        self, name: str, context: RequestContext, topics: list[str], batches: _Batches, codes: list[int]
+    ) -> None:
+        topics = list(dict.fromkeys(topics))[:LISTED_MAX]
+        attributes: dict[str, str | int | list[str]] = {
+            "messaging.system": "kafka",
+            "messaging.operation.name": name,
+            "messaging.client.id": context.client_id or "",
+            "client.address": context.session.host,
+            "rivven.principal": str(context.subject.principal) if context.subject else "",
+            "rivven.request_id": context.request_id,
+            "rivven.topics": topics,
+            "rivven.bytes": batches.size,
+        }
+        if len(topics) == 1:
+            attributes["messaging.destination.name"] = topics[0]
+        if code := next(filter(None, codes), None):
+            attributes["error.type"] = ErrorCode(code).name
+        self._spans.record(name, context.now_ms * 1_000_000, attributes, batches.links)
+
+
+def _partitions(topics: list[Any], field: str) -> list[tuple[Any, Any]]:
+    pairs = ((topic, entry) for topic in topics[:PARTITIONS_MAX] for entry in getattr(topic, field))
+    return list(islice(pairs, PARTITIONS_MAX))

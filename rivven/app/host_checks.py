@@ -1,0 +1,101 @@
+"""Says at a start what the machine or the container lacks. None of these checks refuses a start."""
+
+from __future__ import annotations
+
+import logging
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+
+from rivven.clock import Clock
+from rivven.config.models import Config
+
+OWN_MEMORY_BYTES = 256 << 20
+"""An allowance for the interpreter, the worker processes and a modest number of partitions."""
+
+DESCRIPTORS_MIN = 1024
+"""From here on, `limiting.connections_max` can leave the log all the descriptors that it needs."""
+
+CLOCK_SLACK_SECONDS = 60
+EARLIEST_TIME = 1_735_689_600
+"""The start of 2025. A clock that shows less has never been set."""
+
+_log = logging.getLogger("rivven.app")
+
+
+def warn_about_host(config: Config, descriptors: int, clock: Clock) -> None:
+    """Call this before anything is written to the data directory."""
+    for problem in (
+        _memory_problem(config),
+        _descriptor_problem(descriptors),
+        clock_problem(config.data_dir, clock.now_ms() / 1000),
+    ):
+        if problem is not None:
+            _log.warning("%s", problem)
+
+
+def memory_limit(root: Path = Path("/")) -> int | None:
+    """The lowest limit of this process's control group and those above it, in either version of cgroups."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return None
+    limits = []
+    for line in lines:
+        controller, _, path = line.partition(":")[2].partition(":")
+        if name := {"": "memory.max", "memory": "memory.limit_in_bytes"}.get(controller):
+            own = Path(path.lstrip("/"))
+            for group in (own, *own.parents):
+                with suppress(OSError, ValueError):  # Without a limit, the file is missing or says "max".
+                    limits.append(int((root / "sys/fs/cgroup" / controller / group / name).read_text()))
+    return min(limits, default=None)
+
+
+def _memory_problem(config: Config) -> str | None:
+    limit = memory_limit()
+    needed = OWN_MEMORY_BYTES + config.limits.request_memory_bytes + config.limits.response_memory_bytes
+    if limit is None or limit >= needed:
+        return None
+    return (
+        f"the memory limit is {limit >> 20} MiB, but under load this broker may need {needed >> 20} MiB:"
+        " raise the limit, or lower limits.request_memory_bytes and limits.response_memory_bytes"
+    )
+
+
+def _descriptor_problem(limit: int) -> str | None:
+    if not 0 < limit < DESCRIPTORS_MIN:
+        return None
+    return (
+        f"only {limit} files may be open, so writes to many partitions can fail:"
+        f" raise the limit to {DESCRIPTORS_MIN} or more (ulimit -n, LimitNOFILE)"
+    )
+
+
+def clock_problem(data_dir: Path, now: float) -> str | None:
+    advice = "set it, because certificates, tokens and retention depend on it"
+    if now < EARLIEST_TIME:
+        return f"the clock shows a year before 2025: {advice}"
+    with suppress(OSError):
+        if (behind := data_dir.stat().st_mtime - now) > CLOCK_SLACK_SECONDS:
+            return f"the clock is {behind:.0f} s behind the last change of {data_dir}: {advice}"
+    return None
+
+
+def volume_hint(data_dir: Path) -> str | None:
+    """Why this process may not write to the directory or create it, if the reason can be seen."""
+    for path in (data_dir, *data_dir.parents):
+        try:
+            found, flags = path.stat(), os.statvfs(path).f_flag
+        except OSError:
+            continue
+        if flags & os.ST_RDONLY:
+            return f"{path} is on a read-only file system: mount a writable volume there, or change data_dir"
+        if os.access(path, os.R_OK | os.W_OK | os.X_OK):
+            return None
+        return (
+            f"{path} belongs to {found.st_uid}:{found.st_gid} with mode {stat.S_IMODE(found.st_mode):o}, and"
+            f" the broker runs as {os.geteuid()}:{os.getegid()}: give it {data_dir} (chown and chmod 700;"
+            " in a pod, securityContext.fsGroup)"
+        )
+    return None

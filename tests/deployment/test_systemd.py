@@ -1,0 +1,51 @@
+"""The unit in `deploy/`, and what the broker tells systemd."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+import tempfile
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from tests.architecture.source import ROOT
+from tests.shipped.broker import RIVVEN, ShippedBroker
+
+
+@pytest.mark.parametrize(
+    "prefix", ["", pytest.param("@", marks=pytest.mark.skipif("sys.platform != 'linux'"))]
+)
+def test_systemd_hears_when_the_broker_is_ready_and_when_it_stops(tmp_path, monkeypatch, prefix):
+    with tempfile.TemporaryDirectory() as short, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        address = f"{prefix}{short}/notify"
+        systemd.bind(address.replace("@", "\0"))
+        systemd.settimeout(60)
+        monkeypatch.setenv("NOTIFY_SOCKET", address)
+        with ShippedBroker(tmp_path) as broker:
+            assert b"READY=1" in systemd.recv(4096).splitlines()
+            urllib.request.urlopen(f"http://{broker.ready['metrics']}/readyz").close()
+        assert b"STOPPING=1" in systemd.recv(4096).splitlines()
+
+
+def test_a_socket_that_is_gone_costs_only_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
+    with ShippedBroker(tmp_path) as broker:
+        assert broker.stop() == 0
+    assert "systemd could not be notified" in broker.logged()
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
+def test_the_unit_is_valid_and_hardened(tmp_path: Path) -> None:
+    unit = tmp_path / "rivven.service"
+    text = (ROOT / "deploy" / "rivven.service").read_text()
+    unit.write_text(text.replace("/opt/rivven/bin/rivven", str(RIVVEN)))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert "rivven.service" not in done.stderr, done.stderr
+    rated = subprocess.run(
+        ["systemd-analyze", "security", "--offline=true", "--threshold=20", unit],
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert rated.returncode == 0, rated.stdout[-500:]

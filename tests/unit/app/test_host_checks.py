@@ -1,0 +1,34 @@
+"""How limits and clocks are read. tests/deployment has the warnings of the real process."""
+
+from __future__ import annotations
+
+import pytest
+
+from rivven.app.host_checks import clock_problem, memory_limit
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "limit"),
+    [
+        ("0::/", {"memory.max": "500"}, 500),
+        ("0::/", {"memory.max": "max"}, None),
+        ("0::/a/b", {"a/b/memory.max": "700", "a/memory.max": "600", "c/memory.max": "1"}, 600),
+        ("4:memory:/hidden\n3:cpu,cpuacct:/\n0::/", {"memory/memory.limit_in_bytes": "400"}, 400),
+        ("nonsense", {}, None),
+    ],
+)
+def test_the_lowest_memory_limit_counts(tmp_path, groups, files, limit):
+    assert memory_limit(tmp_path) is None
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()} | {"proc/self/cgroup": groups}
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert memory_limit(tmp_path) == limit
+
+
+def test_a_clock_is_doubted_when_it_is_unset_or_went_back(tmp_path):
+    changed = tmp_path.stat().st_mtime
+    assert clock_problem(tmp_path, changed - 30) is None
+    assert clock_problem(tmp_path / "new", changed) is None
+    assert "3600 s behind" in clock_problem(tmp_path, changed - 3600)
+    assert "before 2025" in clock_problem(tmp_path / "new", 12)
