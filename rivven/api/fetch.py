@@ -1,7 +1,8 @@
 """Fetch (key 1): whole batches below the high watermark, long polling, KIP-74 limits, topics by name or id.
 
 A parked fetch registers with its partitions before it checks them, and counts the available bytes by
-position. Records are read only when the answer is due.
+position. Records are read only when the answer is due. With read_committed, the last stable offset takes the
+place of the high watermark, and the answer names the aborted transactions, whose batches the consumer drops.
 
 Every caller is a consumer, whatever replica id it states: followers fetch on the listener for peers.
 """
@@ -36,6 +37,7 @@ from rivven.types import Operation, ResourceType
 
 _Data = m.FetchResponse.PartitionData
 _Topic = m.FetchResponse.FetchableTopicResponse
+_Aborted = m.FetchResponse.AbortedTransaction
 _EpochEnd = m.FetchResponse.EpochEndOffset
 
 READ_COMMITTED = 1
@@ -82,16 +84,24 @@ class NamedTopic(Protocol):
 class _Wanted:
     """One readable partition of a fetch."""
 
-    __slots__ = ("available", "entry", "max_bytes", "offset", "partition", "role")
+    __slots__ = ("available", "committed_only", "entry", "max_bytes", "offset", "partition", "role")
 
     def __init__(self, partition: Partition, offset: int, max_bytes: int, entry: Any) -> None:
         self.partition = partition
         self.offset = offset
         self.max_bytes = max_bytes
         self.entry = entry
+        self.committed_only = entry.aborted_transactions is not None
         self.role = None if partition.row is None else (partition.leads, partition.leader_epoch)
         self.available = 0
-        """Bytes below the high watermark at the last check, up to min_bytes."""
+        """Bytes below the bound at the last check, up to min_bytes."""
+
+    @property
+    def bound(self) -> int:
+        """The consumer may read below this offset."""
+        partition = self.partition
+        end = partition.high_watermark
+        return partition.log.stable_end(end) if self.committed_only else end
 
     @property
     def moved(self) -> bool:
@@ -109,7 +119,7 @@ class _Wanted:
     def look(self, cap: int) -> int:
         """The number of bytes added since the last call."""
         partition, before = self.partition, self.available
-        self.available = partition.log.reader.bytes_available(self.offset, partition.high_watermark, cap)
+        self.available = partition.log.reader.bytes_available(self.offset, self.bound, cap)
         return self.available - before
 
 
@@ -328,9 +338,9 @@ class FetchHandler:
         available = 0
         for want in wanted:
             partition = want.partition
-            if want.role is None or not want.moved:
+            if want.offset < partition.high_watermark and (want.role is None or not want.moved):
                 available += partition.log.reader.bytes_available(
-                    want.offset, partition.high_watermark, min(want.max_bytes, limit)
+                    want.offset, want.bound, min(want.max_bytes, limit)
                 )
             if turn.over():
                 await turn.next()
@@ -349,7 +359,11 @@ class FetchHandler:
 
     async def _read_one(self, want: _Wanted, left: int, *, at_least_one: bool) -> int:
         partition, entry = want.partition, want.entry
-        upper_bound = partition.high_watermark
+        upper_bound = want.bound
+        transactions = (
+            partition.log.transactions if want.committed_only and want.offset < upper_bound else None
+        )
+        forgotten_end = transactions.forgotten_end if transactions else 0
         budget = min(want.max_bytes, left)
         buffers: list[Any] = []
         size, offset = 0, want.offset
@@ -374,11 +388,22 @@ class FetchHandler:
                 offset = result.next_offset
                 if size < budget:
                     await asyncio.sleep(0)
+            if transactions and buffers:
+                if want.moved or partition.log.transactions is not transactions:
+                    raise NotLeaderOrFollower
+                aborted, buffers = await partition.log.reader.with_aborted(
+                    want.offset, offset, buffers, forgotten_end
+                )
+                entry.aborted_transactions = [
+                    _Aborted(producer_id=each.producer_id, first_offset=each.first_offset) for each in aborted
+                ]
         except OffsetOutOfRange as error:
             entry.error_code = error.code if partition.leads else ErrorCode.NOT_LEADER_OR_FOLLOWER
         except RivvenError as error:
             entry.error_code = error.code
         _fill_ends(entry, partition)
+        if transactions and entry.error_code:  # Without the list, aborted records would look committed.
+            return 0
         entry.records = buffers or b""
         return size
 
@@ -449,5 +474,5 @@ def check_leader_epoch(partition: Partition, epoch: int) -> None:
 
 def _fill_ends(entry: Any, partition: Partition) -> None:
     entry.high_watermark = partition.high_watermark
-    entry.last_stable_offset = partition.high_watermark
+    entry.last_stable_offset = partition.log.stable_end(partition.high_watermark)
     entry.log_start_offset = partition.log_start_offset

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.fetch import check_leader_epoch
+from rivven.api.fetch import READ_COMMITTED, check_leader_epoch
 from rivven.api.rules import Split
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
@@ -70,6 +70,7 @@ class OffsetHandlers:
         """One entry per partition; a time beyond the last record answers offset -1 without an error."""
         response, turn = m.ListOffsetsResponse(), this_turn()
         deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
+        committed_only = request.isolation_level == READ_COMMITTED
         for topic in request.topics:
             seen: set[int] = set()
             entries = []
@@ -84,7 +85,8 @@ class OffsetHandlers:
                     check_leader_epoch(partition, asked.current_leader_epoch)
                     if asked.timestamp not in (EARLIEST, EARLIEST_LOCAL):
                         await wait_for_high_watermark(partition, deadline)
-                    await self._look_up(partition, asked.timestamp, context.api_version, entry)
+                    bound = partition.last_stable_offset if committed_only else partition.high_watermark
+                    await self._look_up(partition, asked.timestamp, bound, context.api_version, entry)
                 except RivvenError as error:
                     entry.error_code = error.code
                     if (
@@ -126,11 +128,11 @@ class OffsetHandlers:
         return partition
 
     @staticmethod
-    async def _look_up(partition: Partition, timestamp: int, version: int, entry: Any) -> None:
+    async def _look_up(partition: Partition, timestamp: int, bound: int, version: int, entry: Any) -> None:
         since = _SPECIAL_SINCE.get(timestamp)
         if (since is not None and version < since) or timestamp < LATEST_TIERED:
             raise RivvenError("this timestamp needs a newer version", ErrorCode.UNSUPPORTED_VERSION)
-        log, bound = partition.log, partition.high_watermark
+        log = partition.log
         if timestamp == LATEST:
             entry.offset, entry.leader_epoch = bound, partition.leader_epoch
         elif timestamp in (EARLIEST, EARLIEST_LOCAL):

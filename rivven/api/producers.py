@@ -99,8 +99,8 @@ class ProducerHandlers:
                 producer_epoch=entry.epoch,
                 last_sequence=entry.batches[-1].last_sequence if entry.batches else NONE,
                 last_timestamp=entry.active_ms,
-                coordinator_epoch=NONE,
-                current_txn_start_offset=NONE,
+                coordinator_epoch=entry.transaction.coordinator_epoch,
+                current_txn_start_offset=entry.transaction.first_offset,
             )
             for producer_id, entry in partition.log.active_producers()
         ]

@@ -61,7 +61,7 @@ class SequenceGaps:
             return error
         known = partition.log.usable().producers.get(header.producer_id)
         assert known is not None  # Any sequence is taken from an unknown producer.
-        gap = partition.topic_id, partition.index, partition.leader_epoch, known.batches[-1].last_offset
+        gap = partition.topic_id, partition.index, partition.leader_epoch, known.last_offset
         since_ms = self._since_ms.setdefault(gap, now_ms)
         if len(self._since_ms) > REMEMBERED:
             del self._since_ms[next(iter(self._since_ms))]

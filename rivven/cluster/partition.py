@@ -9,16 +9,18 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from uuid import UUID
 
 from rivven.cluster.metadata.rows import Row
 from rivven.cluster.waiting import Committed, CommitWaiters, FetchWaiter
-from rivven.errors import PartitionDeleted, RivvenError, StorageFailed
+from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reading import ReadResult
 from rivven.log.store import LogStore
 from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
+from rivven.records.control import Marker, build_marker
 
 
 class AppendSlot:
@@ -99,6 +101,11 @@ class Partition:
         return self.log.log_end_offset
 
     @property
+    def last_stable_offset(self) -> int:
+        """Every transaction with a record below it has a committed marker. Ask after `check_online`."""
+        return self.log.stable_end(self.high_watermark)
+
+    @property
     def online(self) -> bool:
         return self.log.online and not self.deleted
 
@@ -146,6 +153,74 @@ class Partition:
         if self._slots is None:
             self._slots = deque()
         return AppendSlot(self._slots)
+
+    # -- transactions ----------------------------------------------------------------------------------------
+
+    def has_open_transaction(self, producer_id: int, producer_epoch: int) -> bool:
+        entry = self.log.usable().producers.get(producer_id)
+        return entry is not None and entry.epoch == producer_epoch and entry.in_transaction
+
+    def transaction_guard(self) -> tuple[int, int]:
+        """Take this before asking whether a batch belongs to a transaction; see `guard_holds`."""
+        return self.leader_epoch, self.log.written_end
+
+    def guard_holds(self, guard: tuple[int, int], producer_id: int) -> bool:
+        """False if the producer's transaction may have ended since the guard was taken.
+
+        The batch would then begin a transaction that no coordinator knows of.
+        """
+        entry = self.log.usable().producers.get(producer_id)
+        return guard[0] == self.leader_epoch and (entry is None or entry.transaction.marker_offset < guard[1])
+
+    def append_marker(
+        self,
+        producer_id: int,
+        producer_epoch: int,
+        marker: Marker,
+        now_ms: int,
+        *,
+        transaction_version: int = 1,
+    ) -> int:
+        """End a producer's transaction now, and return the marker's offset.
+
+        Raises INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, and what `append` raises.
+        """
+        self.check_online()
+        if not self.leads:  # A follower's state may be outdated, so it must not fence anybody.
+            raise NotLeaderOrFollower
+        self.log.usable().producers.check_marker(producer_id, producer_epoch, marker, transaction_version)
+        return self.append_internal(build_marker(producer_id, producer_epoch, marker, now_ms), now_ms)
+
+    async def write_marker(
+        self,
+        producer_id: int,
+        producer_epoch: int,
+        marker: Marker,
+        now_ms: int,
+        *,
+        transaction_version: int = 1,
+    ) -> int:
+        """Append a marker behind the batches that hold a slot, and wait until it is committed."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        offset = -1
+
+        def append() -> None:
+            nonlocal offset
+            if future.cancelled():
+                return
+            try:
+                self.check_replicas()
+                offset = self.append_marker(
+                    producer_id, producer_epoch, marker, now_ms, transaction_version=transaction_version
+                )
+            except RivvenError as error:
+                future.set_exception(error)
+            else:
+                self.when_committed(offset, partial(_settle, future))
+
+        self.in_order(append)
+        await future
+        return offset
 
     # -- waiting ---------------------------------------------------------------------------------------------
 
@@ -224,18 +299,18 @@ class Partition:
     async def wait_committed(self, last_offset: int) -> None:
         """Wait until `last_offset` is below the high watermark; raises RivvenError if it never will be."""
         future = asyncio.get_running_loop().create_future()
-
-        def done(error: RivvenError | None) -> None:
-            if future.done():
-                return
-            if error is None:
-                future.set_result(None)
-            else:
-                future.set_exception(error)
-
-        self.when_committed(last_offset, done)
+        self.when_committed(last_offset, partial(_settle, future))
         await future
 
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         """Committed batches from `offset`, cold reads allowed."""
         return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)
+
+
+def _settle(future: asyncio.Future[None], error: RivvenError | None) -> None:
+    if future.done():
+        return
+    if error is None:
+        future.set_result(None)
+    else:
+        future.set_exception(error)

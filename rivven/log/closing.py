@@ -11,6 +11,8 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.errors import DiskFull, RivvenError
+from rivven.log.aborted import AbortedIndex
+from rivven.log.aborted_files import encode_index, unsaved_indexes
 from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointKeeper
 from rivven.log.committer import SYNCFS_FROM
 from rivven.log.context import LogContext
@@ -88,7 +90,13 @@ def _unsaved(log: PartitionLog) -> Saved:
             encoded = segment.index.encode_offsets(), segment.index.encode_times()
             contents += zip(index_paths(segment), encoded, strict=True)
     loaded.finishing.clear()
-    if len(loaded.producers) or len(loaded.segments) > 1:
+    transactions = loaded.producers.transactions
+    indexes = unsaved_indexes(loaded.producers, log.log_end_offset)
+    if transactions and transactions.open and not transactions.indexes:
+        # If the snapshot gets lost, this empty file makes the next start look for the open transactions.
+        indexes = [AbortedIndex(loaded.active.base_offset, 0, 0, 0)]
+    contents += (encode_index(log.path, index) for index in indexes)
+    if transactions or len(loaded.producers) or len(loaded.segments) > 1:
         path = segment_path(log.path, log.log_end_offset, "snapshot")
         contents.append((path, encode_snapshot(loaded.producers)))
     return contents

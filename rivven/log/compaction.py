@@ -39,9 +39,9 @@ class ClosedSegment:
 class CleanableView:
     """A partition as the compactor sees it.
 
-    `segments` are contiguous from the first segment of the log, all below the high watermark, durable and
-    never the active one. `producer_last_offsets` gives the last offset of the last batch of each
-    unexpired producer.
+    `segments` are contiguous from the first segment of the log, all below the last stable offset, durable
+    and never the active one. `producer_last_offsets` gives the last offset of the last batch of each
+    unexpired producer, or of its marker if it has no batch in its epoch.
     """
 
     directory: str

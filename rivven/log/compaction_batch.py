@@ -5,8 +5,10 @@ removed once its batch's delete horizon has passed; the horizon is set when a pa
 as in KIP-534: bit 6 of the attributes, with baseTimestamp holding it. A batch that reaches beyond the key map
 starts no horizon: the values that its later tombstones delete are still there. Base offset, last offset
 delta, epochs and producer fields never change. A batch of which nothing is left is written as an empty one
-while it is the last of a live producer. Control and transactional batches, and records that do not parse, are
-kept byte for byte.
+while it is the last of a live producer. Records that do not parse are kept byte for byte.
+
+Aborted records are removed at once. A marker stays while any batch of its transaction is left. After that it
+is treated like a tombstone, because a slow consumer may have read those batches.
 """
 
 from __future__ import annotations
@@ -43,6 +45,10 @@ class Rules:
     delete_retention_ms: int
     inflate_limit: int = field(default=INFLATE_BYTES_MAX)
 
+    @property
+    def new_horizon(self) -> int:
+        return min(self.now_ms + self.delete_retention_ms, HORIZON_MS_MAX)
+
 
 class Kept(Enum):
     """What became of a batch."""
@@ -67,9 +73,7 @@ _UNCHANGED = Cleaned(Kept.UNCHANGED)
 
 
 def clean_batch(batch: memoryview, header: BatchHeader, rules: Rules, last_of_producer: bool) -> Cleaned:
-    """Apply the rules to one batch whose CRC is right. Raises nothing for what a client may have written."""
-    if header.is_control or header.is_transactional:
-        return _UNCHANGED
+    """Clean a committed batch whose CRC is right. Raises nothing for what a client may have written."""
     if header.base_offset >= rules.end_offset:
         return _put_right(batch, header)
     if header.record_count == 0:
@@ -88,8 +92,25 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: Rules, last_of_pr
     if not chosen.kept:
         emptied = _empty(header) if last_of_producer else None
         return Cleaned(Kept.EMPTIED if emptied else Kept.DROPPED, emptied, removed, chosen.expired)
-    horizon = min(rules.now_ms + rules.delete_retention_ms, HORIZON_MS_MAX) if starts_horizon else None
+    horizon = rules.new_horizon if starts_horizon else None
     return Cleaned(Kept.REWRITTEN, _rewrite(header, body, chosen, horizon), removed, chosen.expired)
+
+
+def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
+    """The outcome for a batch of an aborted transaction. One that is `needed` stays without records."""
+    if not needed:
+        return Cleaned(Kept.DROPPED, None, header.record_count)
+    return Cleaned(Kept.EMPTIED, _empty(header), header.record_count) if header.record_count else _UNCHANGED
+
+
+def clean_marker(batch: memoryview, header: BatchHeader, rules: Rules, needed: bool) -> Cleaned:
+    """The outcome for a marker. Its delete horizon begins with the first pass in which it is not `needed`."""
+    if needed or header.base_offset >= rules.end_offset:
+        return _UNCHANGED
+    if header.delete_horizon_ms is not None:
+        return Cleaned(Kept.DROPPED) if rules.now_ms >= header.delete_horizon_ms else _UNCHANGED
+    whole = _Chosen(bytearray([1]), 1, 0, False, 0)
+    return Cleaned(Kept.REWRITTEN, _rewrite(header, batch_body(batch, 0, header), whole, rules.new_horizon))
 
 
 def _put_right(batch: memoryview, header: BatchHeader) -> Cleaned:

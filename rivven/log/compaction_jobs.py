@@ -22,7 +22,7 @@ def compaction_begin(
     sources: tuple[SourceFields, ...],
     first_dirty_offset: int,
     end_offset: int,
-    settings: tuple[int, int, int, dict[int, int], bytes],
+    settings: tuple[int, int, int, dict[int, int], bytes, bytes],
 ) -> tuple[int, int, int]:
     """Map the dirty keys; returns the fields of `Mapped`. Any running pass is abandoned."""
     for abandoned in list(_passes):

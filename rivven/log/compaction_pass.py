@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from rivven.errors import CorruptMessage, StorageFailed
-from rivven.log.compaction_batch import Kept, Rules, clean_batch
+from rivven.log.aborted import AbortedBatches, decode_entries
+from rivven.log.compaction_batch import Cleaned, Kept, Rules, clean_aborted, clean_batch, clean_marker
 from rivven.log.compaction_map import KeyMap
 from rivven.log.files import Files
 from rivven.log.rewriting import SegmentWriter, Source, Target, read_batches, seal_for
@@ -58,6 +59,8 @@ class PassSettings:
     buffer_bytes: int
     producers: Mapping[int, int]
     secret: bytes
+    aborted: bytes = b""
+    """The entries of the indexes of aborted transactions."""
     inflate_limit: int = INFLATE_BYTES_MAX
 
 
@@ -69,6 +72,9 @@ class CompactionPass:
         self._settings = settings
         self._key_map = KeyMap(settings.buffer_bytes, settings.secret)
         self._rules = self._rules_until(0)
+        self._aborted = AbortedBatches(decode_entries(settings.aborted))
+        self._unmarked: set[int] = set()
+        """Producers of which this pass has met a transactional batch, and no marker since."""
 
     def map_keys(self, segments: Sequence[Source], first_dirty_offset: int, end_offset: int) -> Mapped:
         """Read the keys of the dirty part until it ends or the map is full.
@@ -80,7 +86,7 @@ class CompactionPass:
             if segment.end_offset <= first_dirty_offset:
                 continue
             for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
-                if header.last_offset < first_dirty_offset or header.is_control or header.is_transactional:
+                if header.last_offset < first_dirty_offset or header.is_control or self._is_aborted(header):
                     continue
                 try:
                     full_at = self._map_batch(batch, header, first_dirty_offset)
@@ -151,17 +157,33 @@ class CompactionPass:
             pass
         return batch_spans(header, body)
 
+    def _is_aborted(self, header: BatchHeader) -> bool:
+        return header.is_transactional and bool(self._aborted.find(header.producer_id, header.base_offset))
+
+    def _clean(self, batch: memoryview, header: BatchHeader) -> Cleaned:
+        producer_id = header.producer_id
+        last_of_producer = self._settings.producers.get(producer_id) == header.last_offset
+        # Without the last batch, a consumer's position could not reach the last stable offset.
+        needed = last_of_producer or header.last_offset + 1 == self._rules.end_offset
+        if header.is_control:
+            needed = needed or producer_id in self._unmarked
+            self._unmarked.discard(producer_id)
+            return clean_marker(batch, header, self._rules, needed)
+        if header.is_transactional:
+            self._unmarked.add(producer_id)
+            if self._is_aborted(header):
+                return clean_aborted(header, needed)
+        return clean_batch(batch, header, self._rules, last_of_producer)
+
     def _rewrite(self, group: Sequence[Source], writer: SegmentWriter) -> Rewritten:
-        producers = self._settings.producers
         changed = len(group) > 1
         removed = tombstones_removed = tombstones_end = 0
         max_timestamp = -1
         for segment in group:
             for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
-                last_of_producer = producers.get(header.producer_id) == header.last_offset
-                cleaned = clean_batch(batch, header, self._rules, last_of_producer)
+                cleaned = self._clean(batch, header)
                 removed += cleaned.removed
-                if cleaned.tombstones_removed:
+                if cleaned.tombstones_removed or (cleaned.kept is Kept.DROPPED and header.is_control):
                     tombstones_removed += cleaned.tombstones_removed
                     tombstones_end = header.last_offset + 1
                 changed = changed or cleaned.kept not in (Kept.UNCHANGED, Kept.UNREADABLE)

@@ -48,7 +48,7 @@ class PreparedSegment:
     path: str
     sealed: bool = False
     tombstones_end: int = 0
-    """The offset after the last batch from which a tombstone was dropped."""
+    """The offset after the last batch from which a tombstone or a marker was dropped."""
 
 
 def cleaned_path(directory: str, base_offset: int, tag: str) -> str:

@@ -70,6 +70,14 @@ class CleanableLog(Protocol):
         """The closed part of a compacted, online log; None when there is nothing to look at."""
         ...
 
+    async def aborted_entries(self, start: int, end: int) -> bytes:
+        """The index entries of at least those aborted transactions that have an offset in `start..end`."""
+        ...
+
+    def forget_aborted(self, offset: int) -> None:
+        """No aborted record is left below this offset."""
+        ...
+
     async def replace_segments(self, old: Sequence[int], prepared: PreparedSegment) -> bool:
         """Put a prepared segment in place of the segments with these base offsets; False when they are
         gone."""
@@ -233,6 +241,7 @@ class Compactor:
             compaction_swap.store_first_dirty_offset, self._files, view.directory, end_offset
         )
         self._first_dirty[log] = end_offset
+        log.forget_aborted(end_offset)
         return True
 
     async def _sweep(
@@ -242,7 +251,8 @@ class Compactor:
         sources = await asyncio.to_thread(
             source_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
         )
-        end_offset = await self._map_keys(tag, view, plan, sources)
+        aborted = await log.aborted_entries(plan.segments[0].base_offset, plan.end_offset)
+        end_offset = await self._map_keys(tag, view, plan, sources, aborted)
         done = 0
         segment_bytes = view.config.segment_bytes
         if _is_sealed(view, sources):
@@ -254,7 +264,12 @@ class Compactor:
         return end_offset
 
     async def _map_keys(
-        self, tag: str, view: CleanableView, plan: CleaningPlan, sources: tuple[SourceFields, ...]
+        self,
+        tag: str,
+        view: CleanableView,
+        plan: CleaningPlan,
+        sources: tuple[SourceFields, ...],
+        aborted: bytes,
     ) -> int:
         """The offset up to which the worker's key map reaches."""
         settings = (
@@ -263,6 +278,7 @@ class Compactor:
             self._dedupe_buffer_bytes,
             dict(view.producer_last_offsets),
             secrets.token_bytes(32),
+            aborted,
         )
         end_offset, keys, unreadable = await self._workers.run(
             "compaction_begin", tag, sources, plan.first_dirty_offset, plan.end_offset, settings

@@ -62,9 +62,10 @@ class PartitionLog(LogStore):
                 self.writer.roll(now_ms)
             except StorageFailed:
                 return None
-        segments = self.closed_segments()
+        bound = self.stable_end(self.high_watermark())
         if self.copied_end is not None:
-            segments = [segment for segment in segments if segment.end_offset <= self.copied_end]
+            bound = min(bound, self.copied_end)
+        segments = [segment for segment in self.closed_segments() if segment.end_offset <= bound]
         if (
             not segments
             or loaded.replacing
@@ -72,11 +73,13 @@ class PartitionLog(LogStore):
         ):
             return None
         last_offsets = {
-            producer_id: entry.batches[-1].last_offset
+            producer_id: entry.batches[-1].last_offset if entry.batches else entry.last_offset
             for producer_id, entry in loaded.producers
-            if entry.batches
         }
         return CleanableView(self.path, tuple(segments), self.config, last_offsets)
+
+    async def aborted_entries(self, start: int, end: int) -> bytes:
+        return await self.reader.aborted_entries(start, end)
 
     def _needs_times(self) -> bool:
         return self.config.min_compaction_lag_ms > 0 or self.config.max_compaction_lag_ms < LONG_MAX

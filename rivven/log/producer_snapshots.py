@@ -7,16 +7,19 @@ is missing since the newest good one is rebuilt from the batches.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
+from itertools import pairwise
 
 from rivven.errors import StorageFailed
-from rivven.log import framed_file
+from rivven.log import aborted_files, framed_file
+from rivven.log.aborted_files import ABORTED_SUFFIX
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.partition_files import OpenPlan
-from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
-from rivven.log.scanning import BatchDamaged
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.producer_replay import Replay
+from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, WITH_TRANSACTIONS, Producers
 from rivven.log.segment import Segment, base_offset_of, segment_path
-from rivven.log.segment_kind import headers_from
 
 SNAPSHOTS_KEPT = 2
 """Two are kept, because after a crash the newest may lie beyond the end of the log."""
@@ -31,23 +34,34 @@ def restore_producers(
     segments: list[Segment],
     names: list[str],
     log_end: int,
+    notes: PartitionNotes,
     *,
     clean: bool,
 ) -> Producers:
-    """Producer state as of `log_end`. After a clean stop no snapshot means no producers. Raises OSError."""
+    """Producer state as of `log_end`. Raises StorageFailed and OSError.
+
+    After a clean stop, a log without a snapshot and without an index of aborts has no producers.
+    """
     offsets = snapshot_offsets(names)
-    producers = Producers(plan.producers_max)
-    if clean and not offsets:
-        return producers
-    start = segments[0].base_offset
+    indexed = {base for name in names if (base := base_offset_of(name, ABORTED_SUFFIX)) is not None}
+    if clean and not offsets and not indexed:
+        return Producers(plan.producers_max)
     if offsets and offsets[-1] > log_end:
         _discard_beyond(files, plan.directory, offsets, log_end)
     for offset in reversed(offsets):
-        path = segment_path(plan.directory, offset, "snapshot")
-        if _restore(files, path, producers):
-            start = offset
+        producers = _restore(files, segment_path(plan.directory, offset, "snapshot"), plan.producers_max)
+        if producers is not None and _replay(files, cache, plan, segments, notes, producers, offset, log_end):
             break
-    _replay(cache, segments, producers, start, plan.now_ms)
+    else:
+        producers = Producers(plan.producers_max)
+        _replay(files, cache, plan, segments, notes, producers, segments[0].base_offset, log_end)
+    if producers.transactions:
+        indexed -= {
+            segments[-1].base_offset,
+            *(index.base_offset for index in producers.transactions.indexes),
+        }
+    for base in indexed:
+        files.remove(aborted_files.aborted_path(plan.directory, base))
     return producers
 
 
@@ -65,7 +79,8 @@ def snapshot_offsets(names: list[str]) -> list[int]:
 
 def encode_snapshot(producers: Producers) -> bytes:
     """The content of a snapshot file."""
-    return framed_file.encode(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, producers.encode())
+    version, flags = (SNAPSHOT_VERSION, WITH_TRANSACTIONS) if producers.transactions else (1, 0)
+    return framed_file.encode(SNAPSHOT_MAGIC, version, producers.encode(), flags)
 
 
 def save_snapshot(files: Files, directory: str, offset: int, content: bytes) -> None:
@@ -75,33 +90,55 @@ def save_snapshot(files: Files, directory: str, offset: int, content: bytes) -> 
         files.remove(segment_path(directory, old, "snapshot"))
 
 
-def _restore(files: Files, path: str, producers: Producers) -> bool:
+def read_snapshot(files: Files, path: str, producers_max: int) -> Producers | None:
+    """None if there is no such file. Raises FramedFileDamaged, FormatTooNew, ValueError and OSError."""
+    found = framed_file.read(files, path, SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
+    if found is None:
+        return None
+    producers = Producers(producers_max)
+    producers.restore(found[1], found[0])
+    return producers
+
+
+def _restore(files: Files, path: str, producers_max: int) -> Producers | None:
     try:
-        found = framed_file.read(files, path, SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
-        if found is None:
-            return False
-        fresh = Producers(producers.maximum)
-        fresh.restore(found[1])
+        return read_snapshot(files, path, producers_max)
     except (FramedFileDamaged, ValueError) as error:
         _log.warning("producer state is rebuilt from the batches: %s", error)
-        return False
+        return None
     except FormatTooNew as error:
         raise StorageFailed(error.message) from None
-    producers.restore(found[1])
-    return True
 
 
-def _replay(cache: FileCache, segments: list[Segment], producers: Producers, start: int, now_ms: int) -> None:
-    """Remember the batches from offset `start` on. Activity counts from now: expiry must not forget too
-    early."""
-    for number, segment in enumerate(segments):
-        following = segments[number + 1].base_offset if number + 1 < len(segments) else None
-        if (following is not None and following <= start) or segment.written_position == 0:
-            continue
-        try:
-            for _, header in headers_from(cache, segment):
-                if header.producer_id >= 0 and header.base_offset >= start:
-                    timestamp = header.max_timestamp if header.log_append_time else -1
-                    producers.record(header, header.base_offset, timestamp, now_ms)
-        except BatchDamaged as damage:
-            raise StorageFailed(f"{segment.data.path}: {damage}") from None
+def _replay(
+    files: Files,
+    cache: FileCache,
+    plan: OpenPlan,
+    segments: list[Segment],
+    notes: PartitionNotes,
+    producers: Producers,
+    start: int,
+    log_end: int,
+) -> bool:
+    """Add the batches from offset `start` on. False if the log no longer fits the state at that offset."""
+    if transactions := producers.transactions:
+        transactions.forget_below(segments[0].base_offset)
+        for newest in transactions.indexes[-1:]:  # It may grow, so it must be in memory.
+            newest.entries = aborted_files.read_entries(files, plan.directory, newest)
+            if newest.entries is None:
+                newest.replace(aborted_files.rebuild_entries(cache, notes, segments, newest))
+    replay = Replay(cache, notes, producers, start, plan.now_ms)
+    committed = plan.saved.high_watermark if plan.replicated else log_end
+    for segment, following in pairwise(segments):
+        if following.base_offset > start:
+            replay.run([segment], following.base_offset, committed)
+            _save_indexes(files, plan.directory, producers, following.base_offset)
+    replay.run(segments[-1:], log_end, committed)
+    return not replay.outdated
+
+
+def _save_indexes(files: Files, directory: str, producers: Producers, below: int) -> None:
+    with suppress(OSError):  # They stay in memory until the next roll.
+        for index in aborted_files.unsaved_indexes(producers, below):
+            framed_file.write_whole(files, *aborted_files.encode_index(directory, index)).sync()
+            aborted_files.note_saved(producers, [index])

@@ -2,26 +2,35 @@
 
 Pure. Per producer id: its epoch and the last five batches (KIP-98, and five requests in flight of KIP-185).
 Entries are replaced, never changed, so that an append that fails can be undone by putting the old entry back.
+A producer with an open transaction is never forgotten.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import struct
+from collections.abc import Iterator
 from struct import Struct
 from typing import NamedTuple
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.records.batch import BatchHeader
+from rivven.log.transactions import Transactions
+from rivven.records.batch import TRANSACTIONAL, BatchHeader
+from rivven.records.control import Marker
 
 WINDOW_BATCHES = 5
 """Batches remembered per producer: clients keep at most five requests in flight."""
 
 SNAPSHOT_MAGIC = b"RVPS"
-SNAPSHOT_VERSION = 1
+SNAPSHOT_VERSION = 2
+WITH_TRANSACTIONS = 1
+"""The flag of every snapshot in version 2. A log without transactions still writes version 1."""
+
+EPOCH_MAX = 2**15 - 1
 
 _SEQUENCE_MASK = 0x7FFFFFFF
 _entry = Struct(">qhqB")
 _batch = Struct(">iiqqq")
+_transaction = Struct(">qqi")
 
 
 class SentBatch(NamedTuple):
@@ -34,26 +43,48 @@ class SentBatch(NamedTuple):
     timestamp: int
 
 
+class TransactionState(NamedTuple):
+    """Where a producer's open transaction begins, and its last marker. Each is -1 if there is none."""
+
+    first_offset: int = -1
+    marker_offset: int = -1
+    coordinator_epoch: int = -1
+
+
+NO_TRANSACTION = TransactionState()
+
+
 class ProducerEntry(NamedTuple):
     """State of one producer id. `active_ms`: wall clock of its last append, for expiry."""
 
     epoch: int
     active_ms: int
     batches: tuple[SentBatch, ...]
+    transaction: TransactionState = NO_TRANSACTION
+
+    @property
+    def in_transaction(self) -> bool:
+        return self.transaction.first_offset >= 0
+
+    @property
+    def last_offset(self) -> int:
+        """The end of its last batch with a sequence, or its last marker if that is later."""
+        return max(self.batches[-1].last_offset if self.batches else -1, self.transaction.marker_offset)
 
 
 class SequenceRefused(RivvenError):
-    """A batch that must not be appended: out of order (45) or from a fenced epoch (47)."""
+    """A batch that is refused: out of order (45), fenced (47, 52) or outside its transaction (48)."""
 
 
 class Producers:
     """Producer id -> entry, least recently active first. At most `maximum` ids; the oldest is evicted."""
 
-    __slots__ = ("_entries", "maximum")
+    __slots__ = ("_entries", "maximum", "transactions")
 
     def __init__(self, maximum: int) -> None:
         self._entries: dict[int, ProducerEntry] = {}
         self.maximum = maximum
+        self.transactions: Transactions | None = None
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -64,31 +95,56 @@ class Producers:
     def get(self, producer_id: int) -> ProducerEntry | None:
         return self._entries.get(producer_id)
 
+    def with_transactions(self) -> Transactions:
+        if self.transactions is None:
+            self.transactions = Transactions()
+        return self.transactions
+
     def check(self, header: BatchHeader) -> SentBatch | None:
         """The earlier batch this one repeats, or None when it may be appended. Raises SequenceRefused."""
         entry = self._entries.get(header.producer_id)
-        if entry is None or not entry.batches:
+        if entry is None:
             return None
         first = header.base_sequence
-        if header.producer_epoch == entry.epoch:
+        if header.producer_epoch == entry.epoch and entry.batches:
             last = header.last_sequence
             for sent in entry.batches:
                 if sent.first_sequence == first and sent.last_sequence == last:
                     return sent
             expected = (entry.batches[-1].last_sequence + 1) & _SEQUENCE_MASK
         elif header.producer_epoch < entry.epoch:
-            raise SequenceRefused(
-                f"epoch {header.producer_epoch} of producer {header.producer_id} is fenced by {entry.epoch}",
-                ErrorCode.INVALID_PRODUCER_EPOCH,
-            )
+            raise _fenced(header.producer_id, header.producer_epoch, entry)
         else:
             expected = 0
-        if first != expected:
+        if first != expected and first >= 0:  # The broker's own batches have no sequence.
             raise SequenceRefused(
                 f"producer {header.producer_id} sent sequence {first} where {expected} is next",
                 ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
             )
+        if self.transactions is not None and entry.in_transaction and not header.is_transactional:
+            raise SequenceRefused(
+                f"producer {header.producer_id} sent a batch outside its open transaction",
+                ErrorCode.INVALID_TXN_STATE,
+            )
         return None
+
+    def check_marker(self, producer_id: int, epoch: int, marker: Marker, transaction_version: int) -> None:
+        """Raises SequenceRefused for a marker of a fenced producer or coordinator.
+
+        From version 2 on every marker raises the epoch. One with the epoch of the open transaction is
+        therefore a late copy of the marker before it (KIP-1228).
+        """
+        entry = self._entries.get(producer_id)
+        if entry is None:
+            return
+        late = transaction_version > 1 and entry.in_transaction and epoch == entry.epoch < EPOCH_MAX
+        if epoch < entry.epoch or late:
+            raise _fenced(producer_id, epoch, entry)
+        if marker.coordinator_epoch < (known := entry.transaction.coordinator_epoch):
+            raise SequenceRefused(
+                f"coordinator epoch {marker.coordinator_epoch} is fenced by {known}",
+                ErrorCode.TRANSACTION_COORDINATOR_FENCED,
+            )
 
     def record(
         self, header: BatchHeader, base_offset: int, timestamp: int, now_ms: int
@@ -96,70 +152,110 @@ class Producers:
         """Remember an appended batch of an idempotent producer; returns the entry it replaced."""
         producer_id = header.producer_id
         old = self._entries.pop(producer_id, None)
-        sent = SentBatch(
-            header.base_sequence,
-            header.last_sequence,
-            base_offset,
-            base_offset + header.last_offset_delta,
-            timestamp,
-        )
-        if old is None or old.epoch != header.producer_epoch:
-            batches: tuple[SentBatch, ...] = (sent,)
-        else:
-            batches = (*old.batches[1 - WINDOW_BATCHES :], sent)
-        self._entries[producer_id] = ProducerEntry(header.producer_epoch, now_ms, batches)
-        if len(self._entries) > self.maximum:
-            del self._entries[next(iter(self._entries))]
+        batches = () if old is None or old.epoch != header.producer_epoch else old.batches
+        if (first := header.base_sequence) >= 0:
+            delta = header.last_offset_delta
+            sent = SentBatch(
+                first, (first + delta) & _SEQUENCE_MASK, base_offset, base_offset + delta, timestamp
+            )
+            batches = (*batches[1 - WINDOW_BATCHES :], sent)
+        state = NO_TRANSACTION if old is None else old.transaction
+        if header.attributes & TRANSACTIONAL and state.first_offset < 0:
+            state = TransactionState(base_offset, state.marker_offset, state.coordinator_epoch)
+            self.with_transactions().open[producer_id] = base_offset
+        if old is None:
+            self._make_room()
+        self._entries[producer_id] = ProducerEntry(header.producer_epoch, now_ms, batches, state)
         return old
 
+    def record_marker(
+        self, header: BatchHeader, marker: Marker, offset: int, segment: int, now_ms: int
+    ) -> ProducerEntry | None:
+        """Like `record`, for a marker in the segment with this base offset."""
+        producer_id, transactions = header.producer_id, self.with_transactions()
+        old = self._entries.pop(producer_id, None)
+        if old is None:
+            self._make_room()
+        elif old.in_transaction:
+            transactions.end(producer_id, offset, segment, commit=marker.commit)
+        batches = () if old is None or old.epoch != header.producer_epoch else old.batches
+        state = TransactionState(-1, offset, marker.coordinator_epoch)
+        self._entries[producer_id] = ProducerEntry(header.producer_epoch, now_ms, batches, state)
+        return old
+
+    def abort_all(self, offset: int, segment: int) -> None:
+        """End every open transaction as if its abort marker were at this offset."""
+        transactions = self.with_transactions()
+        for producer_id in list(transactions.open):
+            transactions.end(producer_id, offset, segment, commit=False)
+            old = self._entries[producer_id]
+            self._entries[producer_id] = old._replace(transaction=old.transaction._replace(first_offset=-1))
+
+    def _make_room(self) -> None:
+        kept = len(self.transactions.open) if self.transactions else 0
+        while len(self._entries) >= max(self.maximum, kept + 1):
+            del self._entries[next(key for key, entry in self._entries.items() if not entry.in_transaction)]
+
     def undo(self, producer_id: int, old: ProducerEntry | None) -> None:
-        """Take back the latest `record` of a producer."""
+        """Take back a producer's latest batch or marker. `Transactions.cut` must follow the last call."""
         self._entries.pop(producer_id, None)
+        if self.transactions is not None:
+            self.transactions.open.pop(producer_id, None)
         if old is not None:
-            self._entries[producer_id] = old
+            self._put(producer_id, old)
+
+    def _put(self, producer_id: int, entry: ProducerEntry) -> None:
+        self._entries[producer_id] = entry
+        if entry.in_transaction:
+            self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
     def expire(self, before_ms: int) -> int:
         """Forget producers not active since `before_ms`; returns how many."""
-        gone = [producer_id for producer_id, entry in self._entries.items() if entry.active_ms < before_ms]
+        gone = [key for key, entry in self if entry.active_ms < before_ms and not entry.in_transaction]
         for producer_id in gone:
             del self._entries[producer_id]
         return len(gone)
 
     def encode(self) -> bytes:
-        """The payload of a snapshot file: per producer id i64, epoch i16, active ms i64, count u8, then
-        batches.
-
-        A batch is first sequence i32, last sequence i32, base offset i64, last offset i64, timestamp i64.
-        """
-        out = bytearray()
+        """The payload of a snapshot file, as docs/formats.md describes it."""
+        out = bytearray(self.transactions.encode() if self.transactions else b"")
         for producer_id, entry in self._entries.items():
             out += _entry.pack(producer_id, entry.epoch, entry.active_ms, len(entry.batches))
             for sent in entry.batches:
                 out += _batch.pack(*sent)
+            if self.transactions:
+                out += _transaction.pack(*entry.transaction)
         return bytes(out)
 
-    def restore(self, payload: bytes) -> None:
-        """Take over a snapshot's entries; raises ValueError when the payload is cut."""
-        self._load(_decode(payload))
+    def restore(self, payload: bytes, flags: int = 0) -> None:
+        """Fill an empty state from a snapshot; raises ValueError when the payload is cut."""
+        try:
+            position = self.with_transactions().restore(payload) if flags & WITH_TRANSACTIONS else 0
+            while position < len(payload):
+                position = self._restore_entry(payload, position)
+        except struct.error:
+            raise ValueError("a producer entry is cut") from None
+        if self.transactions:
+            self.transactions.sort_open()
 
-    def _load(self, entries: Iterable[tuple[int, ProducerEntry]]) -> None:
-        for producer_id, entry in entries:
-            self._entries.pop(producer_id, None)
-            self._entries[producer_id] = entry
-        while len(self._entries) > self.maximum:
-            del self._entries[next(iter(self._entries))]
-
-
-def _decode(payload: bytes) -> Iterator[tuple[int, ProducerEntry]]:
-    position = 0
-    while position < len(payload):
-        if position + _entry.size > len(payload):
-            raise ValueError("a producer entry is cut")
+    def _restore_entry(self, payload: bytes, position: int) -> int:
         producer_id, epoch, active_ms, count = _entry.unpack_from(payload, position)
         position += _entry.size
         end = position + count * _batch.size
         if count > WINDOW_BATCHES or end > len(payload):
             raise ValueError("a producer's batches are cut")
         batches = tuple(SentBatch(*fields) for fields in _batch.iter_unpack(payload[position:end]))
-        position = end
-        yield producer_id, ProducerEntry(epoch, active_ms, batches)
+        state = NO_TRANSACTION
+        if self.transactions:
+            state = TransactionState(*_transaction.unpack_from(payload, end))
+            end += _transaction.size
+        self._make_room()
+        self._put(producer_id, ProducerEntry(epoch, active_ms, batches, state))
+        return int(end)
+
+
+def _fenced(producer_id: int, epoch: int, entry: ProducerEntry) -> SequenceRefused:
+    return SequenceRefused(
+        f"epoch {epoch} of producer {producer_id} is fenced by {entry.epoch}",
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+    )

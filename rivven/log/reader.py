@@ -12,7 +12,10 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from rivven.errors import OffsetOutOfRange, StorageFailed
+from rivven.log.aborted import Aborted, AbortedIndex, fit_to_batches
+from rivven.log.aborted_files import read_entries, rebuild_entries
 from rivven.log.context import LogContext
+from rivven.log.files import Buffer
 from rivven.log.index import SegmentIndex
 from rivven.log.reading import IndexWrong, ReadAt, ReadRequest, ReadResult, SegmentRead, read_batches
 from rivven.log.scanning import BatchDamaged, Hole, parts_between
@@ -145,6 +148,61 @@ class LogReader:
                 return request.nothing
             return _remember(loaded, segment, found, found.result)
         raise StorageFailed("the log of this partition is being rewritten")
+
+    async def with_aborted(
+        self, start: int, end: int, buffers: list[Buffer], forgotten_end: int
+    ) -> tuple[list[Aborted], list[Buffer]]:
+        """The aborted transactions among the batches read for `start..end`, and the batches to send.
+
+        `forgotten_end` is that of the log's transactions before the read. Raises KAFKA_STORAGE_ERROR.
+        """
+        loaded = self._store.usable()
+        transactions, notes = loaded.producers.with_transactions(), loaded.notes
+        aborted: list[Aborted] = []
+        for index in transactions.indexes_for(start, end):
+            await self._load_aborted(loaded, index)
+            aborted += index.between(start, end)
+        if forgotten_end != transactions.forgotten_end > start:
+            return [], []  # Aborted records were removed with their index meanwhile. The consumer asks again.
+        if aborted and (notes.reaches or notes.given_up or notes.gaps_noted_from):
+            aborted, buffers = fit_to_batches(aborted, buffers)
+        return sorted(aborted), buffers
+
+    async def aborted_entries(self, start: int, end: int) -> bytes:
+        """The entries of all indexes that reach into `start..end`. Raises KAFKA_STORAGE_ERROR."""
+        loaded, transactions = self._store.usable(), self._store.transactions
+        indexes = transactions.indexes_for(start, end) if transactions else ()
+        return b"".join([await self._load_aborted(loaded, index) for index in indexes])
+
+    async def _load_aborted(self, loaded: LoadedLog, index: AbortedIndex) -> bytearray:
+        context = self._context
+        try:
+            if index.entries is None:
+                read = partial(read_entries, context.files, self._store.path, index)
+                entries = await on_worker(context.threads, context.readers, read)
+                if index.entries is None:  # Another reader may have been faster.
+                    index.entries = entries
+            if index.entries is None:
+                await self._rebuild_aborted(loaded, index)
+        except (OSError, StorageFailed) as error:
+            context.log_error(f"{self._store!r}: {error}")
+            raise StorageFailed("the log of this partition cannot be read") from error
+        loaded.producers.with_transactions().used(index)
+        assert index.entries is not None
+        return index.entries
+
+    async def _rebuild_aborted(self, loaded: LoadedLog, index: AbortedIndex) -> None:
+        context = self._context
+        segments = loaded.segments[
+            loaded.number_of(index.first_offset) : loaded.number_of(index.last_marker) + 1
+        ]
+        rebuild = partial(rebuild_entries, context.cache, loaded.notes, segments, index)
+        aborted = await on_worker(context.threads, context.readers, rebuild)
+        if any(segment.retired for segment in segments):
+            raise StorageFailed("the log of this partition is being rewritten")
+        if index.entries is None:
+            index.replace(aborted)
+            loaded.touched = True
 
     def bytes_available(self, from_offset: int, upper_bound: int, cap: int) -> int:
         """About how many bytes lie between two offsets, at most `cap`: by index, without reading; 0 only

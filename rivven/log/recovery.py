@@ -64,7 +64,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
     epochs = load_epochs(files, cache, directory, segments, saved, names)
     add_active_segment(segments, plan, notes, log_end)
     load_active(files, cache, segments[-1], plan)
-    producers = restore_producers(files, cache, plan, segments, names, log_end, clean=True)
+    producers = restore_producers(files, cache, plan, segments, names, log_end, notes, clean=True)
     return Opened(
         segments,
         producers,
@@ -130,7 +130,7 @@ class _Recovery:
         add_active_segment(kept, self._plan, self._notes, log_end)
         epochs = self._finish_truncation(kept, log_end)
         producers = restore_producers(
-            self._files, self._cache, self._plan, kept, self._names, log_end, clean=False
+            self._files, self._cache, self._plan, kept, self._names, log_end, self._notes, clean=False
         )
         return Opened(
             kept,

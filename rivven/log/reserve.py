@@ -32,7 +32,7 @@ PIECE_BYTES: Final = 64 << 10
 AHEAD_BYTES: Final = 512 << 10
 """Enough for about 800 audit lines, or thousands of metadata changes."""
 
-WITHOUT: Final = (".index", ".timeindex", ".snapshot", ".cleaned", ".swap")
+WITHOUT: Final = (".index", ".timeindex", ".txnindex", ".snapshot", ".cleaned", ".swap")
 """Files that may not use the reserve, because they can be rebuilt from the records at any time."""
 
 T = TypeVar("T")

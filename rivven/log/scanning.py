@@ -15,9 +15,12 @@ from rivven.log.sealing import (
     FRAME_MAGIC,
     FRAME_OVERHEAD_BYTES,
     frame_intact,
+    frame_marker,
     parse_frame,
 )
 from rivven.records.batch import HEADER_BYTES, MAGIC, BatchHeader, CorruptBatch, crc_matches, parse_header
+from rivven.records.control import Marker, read_marker
+from rivven.records.unreadable import RecordsUnreadable
 
 Hole = tuple[int, int]
 """The start and end position of a given-up range of a file, which readers skip."""
@@ -68,6 +71,14 @@ def scan_headers(
         header = window.header(position)
         yield position, header
         position += header.size_bytes + window.overhead
+
+
+def marker_in(position: int, header: BatchHeader, stored: memoryview, sealed: bool) -> Marker:
+    """The marker in a control batch that `scan` yielded. Raises BatchDamaged."""
+    try:
+        return frame_marker(header) if sealed else read_marker(stored, 0, header)
+    except RecordsUnreadable as error:
+        raise BatchDamaged(position, error.message) from None
 
 
 def past_holes(position: int, holes: Sequence[Hole]) -> int:

@@ -11,6 +11,9 @@ readable without a key; the records and the batch's CRC do not. A frame is writt
       0 "RVNF" | 4 format version u8 | 5 zero u8 | 6 zero u16 | 8 frame length u32 | 12 CRC-32C u32 |
       16 batch header 61, CRC field zero | 77 nonce 12 | 89 sealed: batch CRC u32, records | tag 16
 
+In the frame of a transaction's marker, the CRC field is not zero: it is twice the coordinator's epoch, plus 1
+for a commit. Recovery therefore needs no key to learn the outcome.
+
 The CRC-32C of a frame covers all of it but the CRC itself, as it is stored. Associated data of a frame:
 format version u8, topic id, partition u32, incarnation, position u64, clear batch header. The wrapped data
 key is nonce 12, sealed key 32, tag 16 under the topic key; its associated data is the first four of those.
@@ -31,7 +34,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from rivven.errors import StorageFailed
 from rivven.log.files import Buffer
-from rivven.records.batch import HEADER_BYTES, BatchHeader, CorruptBatch, parse_header
+from rivven.records.batch import CONTROL, HEADER_BYTES, BatchHeader, CorruptBatch, parse_header
+from rivven.records.control import Marker, read_marker
 
 FORMAT_VERSION = 1
 SEGMENT_MAGIC = b"RVNS"
@@ -59,6 +63,8 @@ _position = Struct(">Q")
 _FRAME_HEADER_BYTES = _frame.size
 _CRC_AT, _RECORDS_AT = 17, HEADER_BYTES
 """In a batch: its CRC, its records. The four bytes in front of the records are the record count."""
+_FLAGS_AT = 22
+"""In a batch: the lower byte of its attributes."""
 _FRAME_CRC_AT = 12
 _NONCE_AT = _FRAME_HEADER_BYTES + HEADER_BYTES
 _SEALED_AT = _NONCE_AT + NONCE_BYTES
@@ -213,7 +219,7 @@ def seal_into(
     """
     frame[_FRAME_HEADER_BYTES:_NONCE_AT] = batch[:HEADER_BYTES]
     crc_at = _FRAME_HEADER_BYTES + _CRC_AT
-    frame[crc_at : crc_at + 4] = bytes(4)
+    frame[crc_at : crc_at + 4] = _clear_marker(batch) if batch[_FLAGS_AT] & CONTROL else b"\0\0\0\0"
     frame[_NONCE_AT:_SEALED_AT] = nonce
     clear = bytes(frame[_FRAME_HEADER_BYTES:_NONCE_AT])
     plain = _joined(batch)
@@ -223,12 +229,22 @@ def seal_into(
     return [bytes(batch[:HEADER_BYTES]), memoryview(plain)[4:]]
 
 
+def _clear_marker(batch: memoryview) -> bytes:
+    marker = read_marker(batch, 0, parse_header(batch))
+    return _crc.pack(marker.coordinator_epoch << 1 | marker.commit)
+
+
+def frame_marker(header: BatchHeader) -> Marker:
+    """The marker of a sealed control batch, from the header that `parse_frame` returned."""
+    return Marker(bool(header.crc & 1), header.crc >> 1)
+
+
 def _joined(batch: memoryview) -> bytes:
     return b"".join((batch[_CRC_AT : _CRC_AT + 4], batch[_RECORDS_AT:]))
 
 
 def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
-    """(header of the batch, with CRC 0; bytes of the frame). Raises CorruptBatch; needs FRAME_CLEAR_BYTES."""
+    """(header of the batch, without CRC; size of the frame). Raises CorruptBatch; needs FRAME_CLEAR_BYTES."""
     if len(content) - at < FRAME_CLEAR_BYTES:
         raise CorruptBatch("a frame is cut short")
     magic, version, _, _, size, _ = _frame.unpack_from(content, at)

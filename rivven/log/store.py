@@ -23,6 +23,7 @@ from rivven.log import (
     partition_notes,
     plain_history,
 )
+from rivven.log.aborted_files import aborted_path
 from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted, PartitionKey
 from rivven.log.compaction import ClosedSegment
 from rivven.log.compaction_swap import PreparedSegment
@@ -40,6 +41,7 @@ from rivven.log.segment import UNKNOWN_TIMESTAMP, DirtyFiles, Segment
 from rivven.log.segment_index import companions
 from rivven.log.segment_kind import PlainRefused, learn
 from rivven.log.threads import on_worker
+from rivven.log.transactions import Transactions
 
 _log = logging.getLogger("rivven.log")
 
@@ -267,9 +269,31 @@ class LogStore:
         return self.offline_reason is None
 
     @property
+    def transactions(self) -> Transactions | None:
+        """None if the log never had one, or is not open yet."""
+        return None if self.loaded is None else self.loaded.producers.transactions
+
+    @property
     def acknowledgeable_end(self) -> int:
-        """Offsets below may be acknowledged and read: durable, or only written under relaxed flushing."""
-        return self.durable_end if self.config.flush_messages == 1 else self.written_end
+        """Offsets below may be acknowledged and read: durable, or only written under relaxed flushing.
+
+        Transactional batches and markers must always be durable.
+        """
+        if self.config.flush_messages == 1:
+            return self.durable_end
+        transactions = None if self.loaded is None else self.loaded.producers.transactions
+        if transactions is not None and transactions.strict_end > self.durable_end:
+            return max(self.durable_end, transactions.held_at)
+        return self.written_end
+
+    def stable_end(self, high_watermark: int) -> int:
+        """The last stable offset. Nothing is known to be stable before the log is open."""
+        if self.loaded is None:
+            return self.log_start_offset
+        transactions = self.loaded.producers.transactions
+        if transactions is None:
+            return high_watermark
+        return max(self.log_start_offset, transactions.stable_end(high_watermark))
 
     @property
     def committed_end(self) -> int:
@@ -553,7 +577,17 @@ class LogStore:
             self._discard(loaded, gone)
             if self.context.replicated and self.disk_bytes > self.size_bytes:
                 self.context.in_background(partial(self._remove_cut_files, loaded.segments[0].base_offset))
+        self.forget_aborted(start)
         return freed
+
+    def forget_aborted(self, offset: int) -> None:
+        """Remove the indexes that end below an offset, because no aborted record is left there."""
+        if self.deleted or self.truncating or self.loaded is None or self.transactions is None:
+            return
+        if gone := self.transactions.forget_below(offset):
+            self.loaded.touched = True
+            paths = [aborted_path(self.path, index.base_offset) for index in gone]
+            self.context.in_background(partial(_remove_all, self.context.files, paths))
 
     def _remove_cut_files(self, first_segment: int) -> None:
         """Runs on a thread."""

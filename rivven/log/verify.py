@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
+from rivven.log.aborted_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
 from rivven.log.batch_order import batch_end, offset_fault
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
@@ -32,14 +33,14 @@ from rivven.log.identity import lock_directory
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_files import UNKNOWN
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, PartitionNotes
-from rivven.log.producer_snapshots import snapshot_offsets
-from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, Producers
+from rivven.log.producer_snapshots import read_snapshot, snapshot_offsets
 from rivven.log.repairing import Known, epoch_faults, known_of
 from rivven.log.scanning import BatchDamaged, scan
 from rivven.log.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.segment import base_offset_of, segment_path
 from rivven.log.segment_kind import header_in
 from rivven.records.batch import BatchHeader
+from rivven.records.control import read_marker
 from rivven.records.stored import true_max_timestamp
 from rivven.records.unreadable import RecordsUnreadable
 
@@ -222,6 +223,8 @@ class _Partition:
     def _check_records(self, path: str, position: int, header: BatchHeader, batch: memoryview) -> None:
         try:
             true_max_timestamp(batch, header)
+            if header.is_control:
+                read_marker(batch, 0, header)
         except RecordsUnreadable as error:
             offsets = f"offsets {header.base_offset} to {header.last_offset}"
             self._report.add(path, position, f"nobody can read {offsets}: {error.message}", damage=True)
@@ -250,7 +253,7 @@ class _Partition:
             self._report.add(time_path, number * 12, reason)
 
     def small_files(self, names: list[str], end: int) -> None:
-        """Check epochs and producer snapshots. Findings are hints, as both are rebuilt from the batches."""
+        """Check epochs, snapshots and indexes of aborts. Findings are hints, as all can be rebuilt."""
         path = f"{self._directory}/{EPOCHS_NAME}"
         try:
             found = framed_file.read(self._files, path, EPOCHS_MAGIC, EPOCHS_VERSION)
@@ -261,12 +264,16 @@ class _Partition:
         for offset in snapshot_offsets(names):
             path = segment_path(self._directory, offset, "snapshot")
             try:
-                found = framed_file.read(self._files, path, SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
-                Producers(1 << 30).restore(b"" if found is None else found[1])
+                read_snapshot(self._files, path, 1 << 30)
             except (FramedFileDamaged, FormatTooNew, ValueError) as error:
                 self._report.add(path, None, str(error))
             if offset > end:
                 self._report.add(path, None, f"is beyond the end of the log, {end}")
+        for path in (f"{self._directory}/{name}" for name in names if name.endswith(ABORTED_SUFFIX)):
+            try:
+                framed_file.read(self._files, path, ABORTED_MAGIC, ABORTED_VERSION)
+            except (FramedFileDamaged, FormatTooNew) as error:
+                self._report.add(path, None, str(error))
 
     def _read(self, path: str) -> bytes:
         file = self._files.open(path, "read")

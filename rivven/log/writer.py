@@ -15,18 +15,22 @@ import errno
 import logging
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log import (
+    aborted_files,
     plain_history,
 )
+from rivven.log.aborted import AbortedIndex
 from rivven.log.committer import NOTHING, SyncPlan
 from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
 from rivven.log.files import VECTORS_MAX, Buffer, File, FileCache, PatientFiles
 from rivven.log.frame_buffers import FrameBuffers
+from rivven.log.framed_file import write_whole
 from rivven.log.hot_tail import HotTail
 from rivven.log.index import SegmentIndex
 from rivven.log.producer_snapshots import encode_snapshot, save_snapshot
@@ -49,6 +53,8 @@ from rivven.log.store import FullSegment, LoadedLog, LogStore
 from rivven.log.threads import Cancellable, on_worker
 from rivven.log.truncation import Cut, cut_and_reopen, find_cut
 from rivven.records.batch import (
+    CONTROL,
+    TRANSACTIONAL,
     BatchHeader,
     CorruptBatch,
     crc_matches,
@@ -56,6 +62,7 @@ from rivven.records.batch import (
     patch_log_append_time,
     patch_offset_and_epoch,
 )
+from rivven.records.control import read_marker
 
 REPLICA_BATCHES_PER_TURN = 256
 """A follower places this many batches in one turn of the loop, which takes about 2 ms."""
@@ -103,7 +110,7 @@ class LogWriter:
 
         `batch` is writable and stamped in place; a reference is kept until it is written. `internal` appends
         go on when free space is below the reserve. Raises OUT_OF_ORDER_SEQUENCE_NUMBER,
-        INVALID_PRODUCER_EPOCH, KAFKA_STORAGE_ERROR; then nothing was appended.
+        INVALID_PRODUCER_EPOCH, INVALID_TXN_STATE, KAFKA_STORAGE_ERROR; then nothing was appended.
         """
         store = self._store
         loaded = store.usable()
@@ -127,6 +134,7 @@ class LogWriter:
         """Write or queue a batch whose bytes are final. `stamped` is its log append time, or -1."""
         store = self._store
         config, producer_id = store.config, header.producer_id
+        marker = read_marker(batch, 0, header) if header[5] & CONTROL else None
         last = base + header.last_offset_delta
         size = header[1] + 12 + (FRAME_OVERHEAD_BYTES if config.encryption_enabled else 0)
         segment = loaded.segments[-1]
@@ -138,7 +146,14 @@ class LogWriter:
         queued = self._write(loaded, Queued(batch, segment, size, last + 1))
         before = (segment.max_timestamp, segment.max_timestamp_offset, segment.unindexed_bytes)
         segment.note(last, size, timestamp, config.index_interval_bytes)
-        old = loaded.producers.record(header, base, stamped, now_ms) if producer_id >= 0 else None
+        old = None
+        if producer_id >= 0:
+            if marker is None:
+                old = loaded.producers.record(header, base, stamped, now_ms)
+            else:
+                old = loaded.producers.record_marker(header, marker, base, segment.base_offset, now_ms)
+            if header[5] & TRANSACTIONAL:
+                self._hold_until_durable(loaded, last + 1)
         store.log_end_offset = last + 1
         store.size_bytes += size
         loaded.touched = True
@@ -151,6 +166,21 @@ class LogWriter:
             queued.old_entry = old
             queued.segment_before = before
             self._queue.put(queued)
+        if marker is not None:
+            self._bound_transactions(loaded, now_ms)
+
+    def _hold_until_durable(self, loaded: LoadedLog, end: int) -> None:
+        transactions = loaded.producers.with_transactions()
+        transactions.held_at, transactions.strict_end = self._store.acknowledgeable_end, end
+
+    def _bound_transactions(self, loaded: LoadedLog, now_ms: int) -> None:
+        """Keep the memory for ended transactions small, also where nobody reads."""
+        transactions = loaded.producers.with_transactions()
+        transactions.stable_end(self._store.high_watermark())
+        indexes = transactions.indexes
+        if indexes and indexes[-1].full and indexes[-1].base_offset == loaded.active.base_offset:
+            with suppress(StorageFailed):  # The next marker tries again.
+                self.roll(now_ms)
 
     def _write(self, loaded: LoadedLog, batch: Queued) -> Queued | None:
         """Write now, or return what to queue. Raises KAFKA_STORAGE_ERROR, with the file as it was."""
@@ -203,7 +233,10 @@ class LogWriter:
             committer.mark_dirty(self)
             return
         self._unsynced_records += record_count
-        if self._unsynced_records >= store.config.flush_messages:
+        transactions = store.loaded.producers.transactions if store.loaded else None
+        if self._unsynced_records >= store.config.flush_messages or (
+            transactions is not None and transactions.strict_end > self._sync_target
+        ):
             committer.mark_dirty(self)
         elif self._flush_timer is None and store.config.flush_ms < LONG_MAX:
             self._flush_timer = self._context.threads.later(store.config.flush_ms / 1000, self._flush_due)
@@ -525,19 +558,25 @@ class LogWriter:
         full.segment.finish_index()
         contents = (index.encode_offsets(), index.encode_times())
         directory = self._store.path
+        aborted = aborted_files.unsaved_indexes(loaded.producers, full.end_offset)
+        aborted_contents = [aborted_files.encode_index(directory, each) for each in aborted]
 
         def job() -> None:
             error = None
             try:
+                for path, content in aborted_contents:
+                    write_whole(self._context.files, path, content).sync()
                 save_index(self._context.files, index_paths(full.segment), contents)
                 save_snapshot(self._context.files, directory, full.end_offset, full.snapshot)
             except OSError as raised:
                 error = raised
-            self._context.threads.post(partial(self._finished, loaded, full, error))
+            self._context.threads.post(partial(self._finished, loaded, full, aborted, error))
 
         self._context.janitor.submit(job)
 
-    def _finished(self, loaded: LoadedLog, full: FullSegment, error: OSError | None) -> None:
+    def _finished(
+        self, loaded: LoadedLog, full: FullSegment, aborted: list[AbortedIndex], error: OSError | None
+    ) -> None:
         if error is not None:
             if not self._store.deleted:
                 # The recovery point stays below this segment, and the next roll tries again.
@@ -545,6 +584,7 @@ class LogWriter:
             full.submitted = False
             full.failed = True
             return
+        aborted_files.note_saved(loaded.producers, aborted)
         if full in loaded.finishing:
             loaded.finishing.remove(full)
         self._context.checkpoints.note(self._store)
@@ -591,6 +631,9 @@ class LogWriter:
                 loaded.producers.undo(batch.producer_id, batch.old_entry)
         store.size_bytes -= sum(batch.size for batch in batches)
         store.log_end_offset = store.written_end
+        if store.transactions is not None:
+            store.transactions.cut(store.log_end_offset)
+            self._context.committer.mark_dirty(self)  # Earlier batches may be held for these.
         self._take_back(loaded, batches)
         self._drop_epochs_behind_end()
         self._context.log_error(f"{store!r}: {len(batches)} appends taken back: {failure}")
@@ -657,7 +700,7 @@ class LogWriter:
         if self._sync_target > store.durable_end:
             store.durable_end = self._sync_target
             self._context.checkpoints.note(store)
-            if store.config.flush_messages == 1:
+            if store.config.flush_messages == 1 or store.transactions is not None:
                 store.tell_progress()
 
     def sync_failed(self, error: OSError) -> None:

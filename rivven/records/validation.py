@@ -81,12 +81,14 @@ class BatchTooLarge(RivvenError):
     code = ErrorCode.MESSAGE_TOO_LARGE
 
 
-def validate_produce(records: memoryview, *, api_version: int, config: TopicConfig) -> BatchHeader:
+def validate_produce(
+    records: memoryview, *, api_version: int, config: TopicConfig, transactional: bool = False
+) -> BatchHeader:
     """Check one produced partition entry, which must be exactly one v2 batch; returns its header.
 
     Raises CorruptMessage (framing, CRC), InvalidRecord (shape), BatchTooLarge, UnsupportedCodec and
     TimestampOutOfRange (a time type that is not for clients). The header's timestamps are not trusted; only
-    those of the records count.
+    those of the records count. `transactional` says that the request has a transactional id.
     """
     header = _parse(records)
     base_offset, length, _, _, crc, attributes, last_delta = header[:7]
@@ -97,6 +99,8 @@ def validate_produce(records: memoryview, *, api_version: int, config: TopicConf
         raise CorruptMessage("the batch's CRC does not match its bytes")
     if attributes:
         _check_attributes(attributes, api_version)
+        if attributes & TRANSACTIONAL and (not transactional or producer_id < 0):
+            raise InvalidRecord("a transactional batch needs a transactional id and a producer id")
     if count != last_delta + 1 or count == 0:
         raise InvalidRecord(f"{count} records with a last offset delta of {last_delta}")
     if base_offset:
@@ -134,9 +138,7 @@ def _check_attributes(attributes: int, api_version: int) -> None:
         raise TimestampOutOfRange("a producer must not set the timestamp type to LogAppendTime")
     if attributes & CONTROL:
         raise InvalidRecord("a client must not write control batches")
-    if attributes & TRANSACTIONAL:
-        raise InvalidRecord("transactions are not available on this broker")
-    if attributes != codec:
+    if attributes & ~TRANSACTIONAL != codec:
         raise InvalidRecord(f"batch attributes {attributes:#x} are not for clients to set")
 
 

@@ -15,6 +15,7 @@ from crc32c import crc32c
 
 from rivven.cluster.metadata import records as metadata_records
 from rivven.log import (
+    aborted_files,
     checkpoint,
     compaction_swap,
     epochs,
@@ -99,6 +100,7 @@ def test_names_magics_and_versions_are_those_of_the_code() -> None:
             (partition_notes.NOTES_NAME, partition_notes.NOTES_MAGIC, partition_notes.NOTES_VERSION),
             ("leader-epochs", epochs.EPOCHS_MAGIC, epochs.EPOCHS_VERSION),
             ("<offset>.snapshot", producers.SNAPSHOT_MAGIC, producers.SNAPSHOT_VERSION),
+            ("<offset>.txnindex", aborted_files.ABORTED_MAGIC, aborted_files.ABORTED_VERSION),
             (
                 compaction_swap.CHECKPOINT_NAME,
                 compaction_swap.CHECKPOINT_MAGIC,

@@ -1,0 +1,141 @@
+"""Aborted transactions: the index of one segment, and which of them a consumer must be told of. Pure.
+
+An index holds only offsets, so it stays right when compaction or re-encryption replaces its segment.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from operator import attrgetter
+from struct import Struct
+from typing import NamedTuple
+
+from crc32c import crc32c
+
+from rivven.log.files import Buffer
+from rivven.records.batch import parse_header
+
+ENTRIES_MAX = 16_384
+"""A segment is closed after this many aborts, so that an index takes at most 384 KiB."""
+
+_entry = Struct(">qqq")
+_summary = Struct(">qqqqqII")
+SUMMARY_BYTES = _summary.size
+_marker_offset = attrgetter("marker_offset")
+
+
+class Aborted(NamedTuple):
+    first_offset: int
+    marker_offset: int
+    producer_id: int
+
+
+def decode_entries(entries: Buffer) -> Iterator[Aborted]:
+    return map(Aborted._make, _entry.iter_unpack(entries))
+
+
+@dataclass(slots=True, eq=False)
+class AbortedIndex:
+    """The transactions whose abort markers were appended to one segment, in the order of those markers.
+
+    The numbers are its summary. That is always in memory, and the producer snapshot stores it, so a lost or
+    outdated file is noticed.
+    """
+
+    base_offset: int
+    first_offset: int
+    """None of the transactions begins earlier."""
+    first_marker: int
+    last_marker: int
+    longest: int = 0
+    """None of them spans more offsets."""
+    size: int = 0
+    crc: int = 0
+    entries: bytearray | None = field(default_factory=bytearray)
+    """None while they are only in the file."""
+    saved: bool = False
+
+    @classmethod
+    def of_summary(cls, payload: bytes, position: int) -> AbortedIndex:
+        index = cls(*_summary.unpack_from(payload, position))
+        index.entries, index.saved = None, True
+        return index
+
+    @property
+    def summary(self) -> bytes:
+        offsets = self.base_offset, self.first_offset, self.first_marker, self.last_marker
+        return _summary.pack(*offsets, self.longest, self.size, self.crc)
+
+    @property
+    def full(self) -> bool:
+        return self.size >= ENTRIES_MAX * _entry.size
+
+    def add(self, aborted: Aborted) -> None:
+        assert self.entries is not None
+        packed = _entry.pack(*aborted)
+        self.entries += packed
+        self.size, self.crc, self.saved = len(self.entries), crc32c(packed, self.crc), False
+        self.first_offset = min(self.first_offset, aborted.first_offset)
+        self.last_marker = aborted.marker_offset
+        self.longest = max(self.longest, aborted.marker_offset - aborted.first_offset)
+
+    def replace(self, aborted: Sequence[Aborted]) -> None:
+        self.entries, self.size, self.crc, self.saved = bytearray(), 0, 0, False
+        for each in aborted:
+            self.add(each)
+
+    def between(self, start: int, end: int) -> Iterator[Aborted]:
+        """Those that have an offset in `start..end`. The entries must be in memory."""
+        entries, places = self.entries, range(0, self.size, _entry.size)
+        assert entries is not None
+
+        def marker_at(place: int) -> int:
+            return int(_entry.unpack_from(entries, place)[1])
+
+        low = bisect_left(places, start, key=marker_at)
+        high = bisect_left(places, end + self.longest, low, key=marker_at)
+        near = _entry.iter_unpack(entries[low * _entry.size : high * _entry.size])
+        return (Aborted._make(fields) for fields in near if fields[0] < end)
+
+
+class AbortedBatches:
+    """Tells whether a batch is aborted. Each producer's transactions must be given in order."""
+
+    def __init__(self, aborted: Iterable[Aborted]) -> None:
+        self._by_producer: dict[int, list[Aborted]] = {}
+        for each in aborted:
+            self._by_producer.setdefault(each.producer_id, []).append(each)
+
+    def find(self, producer_id: int, offset: int) -> Aborted | None:
+        own = self._by_producer.get(producer_id, ())
+        at = bisect_right(own, offset, key=_marker_offset)
+        return own[at] if at < len(own) and own[at].first_offset <= offset else None
+
+
+def fit_to_batches(aborted: list[Aborted], buffers: list[Buffer]) -> tuple[list[Aborted], list[Buffer]]:
+    """Correct an answer from a log with gaps, where markers may be gone.
+
+    Within one answer, a consumer drops a producer's batches until it meets the marker. So a transaction is
+    named only if one of its batches is there. If a repair gave up its marker, the answer ends before that
+    producer's next batch.
+    """
+    batches, at = AbortedBatches(aborted), 0
+    named: list[Aborted] = []
+    awaited: dict[int, int] = {}
+    for number, buffer in enumerate(buffers):
+        while at < len(buffer):  # A header is never split between buffers.
+            header = parse_header(buffer, at)
+            producer_id, offset = header.producer_id, header.base_offset
+            if producer_id not in awaited:
+                if found := batches.find(producer_id, offset):
+                    named.append(found)
+                    awaited[producer_id] = found.marker_offset
+            elif offset == awaited[producer_id]:
+                del awaited[producer_id]
+            elif offset > awaited[producer_id]:
+                return named, [*buffers[:number], buffer[:at]] if at else buffers[:number]
+            at += header.size_bytes
+        at -= len(buffer)
+    return named, buffers

@@ -1,0 +1,92 @@
+"""Rebuilds the state of producers and transactions from the stored batches. It blocks and needs no key."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from rivven.config.settings import LONG_MAX
+from rivven.errors import StorageFailed
+from rivven.log.files import FileCache
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.producers import Producers
+from rivven.log.scanning import BatchDamaged, marker_in, scan
+from rivven.log.segment import Segment
+from rivven.log.segment_kind import headers_from
+from rivven.records.batch import BatchHeader
+from rivven.records.control import Marker
+
+_log = logging.getLogger("rivven.log")
+
+
+class Replay:
+    """Continues `producers`, which has the state at offset `start`.
+
+    Activity counts from `now_ms`, because expiry must not forget too early.
+    """
+
+    def __init__(
+        self, cache: FileCache, notes: PartitionNotes, producers: Producers, start: int, now_ms: int
+    ) -> None:
+        self._cache = cache
+        self._notes = notes
+        self._producers = producers
+        self._start = self._expected = start
+        self._now_ms = now_ms
+        self.outdated = False
+        """A transaction that was open at the start may have lost its marker to compaction or retention."""
+
+    def run(self, segments: Sequence[Segment], end: int, high_watermark: int = LONG_MAX) -> None:
+        """Go on to offset `end`. Raises StorageFailed and OSError."""
+        for number, segment in enumerate(segments):
+            following = min(end, segments[number + 1].base_offset) if number + 1 < len(segments) else end
+            if following <= self._expected:
+                continue
+            try:
+                for position, header in headers_from(self._cache, segment):
+                    if header.base_offset >= end:
+                        break
+                    if header.base_offset >= self._start:
+                        self._batch(segment, position, header, high_watermark)
+            except BatchDamaged as damage:
+                raise StorageFailed(f"{segment.data.path}: {damage}") from None
+            if following > self._expected:
+                self._gap(segment, following)
+
+    def _batch(self, segment: Segment, position: int, header: BatchHeader, high_watermark: int) -> None:
+        producers, base = self._producers, header.base_offset
+        if base > self._expected:
+            self._gap(segment, base)
+        self._expected = base + header.last_offset_delta + 1
+        if header.producer_id < 0:
+            return
+        if header.is_control:
+            marker = self._marker(segment, position, header)
+            producers.record_marker(header, marker, base, segment.base_offset, self._now_ms)
+            producers.with_transactions().stable_end(high_watermark)
+        else:
+            producers.record(
+                header, base, header.max_timestamp if header.log_append_time else -1, self._now_ms
+            )
+
+    def _marker(self, segment: Segment, position: int, header: BatchHeader) -> Marker:
+        """Its checksum is tested, because one wrong bit would turn an abort into a commit."""
+        end, sealed = position + header.size_bytes + segment.overhead, segment.sealed is not None
+        return marker_in(*next(scan(self._cache.get(segment.data), position, end, sealed=sealed)), sealed)
+
+    def _gap(self, segment: Segment, end: int) -> None:
+        start, self._expected = self._expected, end
+        transactions = self._producers.transactions
+        if transactions is None or not transactions.open:
+            return
+        if any(part.first_offset < end and start < part.next_offset for part in self._notes.given_up):
+            # Their markers may have been there. The producer's next commit must not make them visible.
+            _log.warning(
+                "%s: %d transactions count as aborted, because they were open where offset %d was given up",
+                segment.data.path,
+                len(transactions.open),
+                start,
+            )
+            self._producers.abort_all(start, segment.base_offset)
+        elif next(iter(transactions.open.values())) < self._start:
+            self.outdated = True

@@ -1,0 +1,105 @@
+"""The transactions of one partition: which are open, which were aborted, and the last stable offset. Pure."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from operator import attrgetter, itemgetter
+from struct import Struct
+
+from rivven.log.aborted import SUMMARY_BYTES, Aborted, AbortedIndex
+
+RESIDENT_MAX = 4
+"""Saved indexes whose entries stay in memory, beside the newest one."""
+
+_counts = Struct(">II")
+_ending = Struct(">qq")
+_last_marker = attrgetter("last_marker")
+
+
+class Transactions:
+    """A log has one only after its first transactional batch or marker."""
+
+    __slots__ = ("_ending", "_resident", "forgotten_end", "held_at", "indexes", "open", "strict_end")
+
+    def __init__(self) -> None:
+        self.open: dict[int, int] = {}
+        """Maps producer ids to first offsets, the oldest first."""
+        self._ending: list[tuple[int, int]] = []
+        """(marker's offset, first offset) of transactions whose marker may not be committed yet. One that
+        ends while an older one is open needs no entry, so nothing piles up behind a hanging transaction."""
+        self.indexes: list[AbortedIndex] = []
+        self._resident: list[AbortedIndex] = []
+        self.forgotten_end = 0
+        """Indexes below this offset were dropped, because their records are gone."""
+        self.strict_end = self.held_at = 0
+        """Until the log is durable to `strict_end`, nothing unsynced from `held_at` on is acknowledged."""
+
+    def stable_end(self, high_watermark: int) -> int:
+        """The first offset of the oldest transaction without a committed marker, or the high watermark."""
+        ending = self._ending
+        if ending and ending[0][0] < high_watermark:
+            del ending[: bisect_left(ending, (high_watermark, -1))]
+        return min(high_watermark, ending[0][1] if ending else next(iter(self.open.values()), high_watermark))
+
+    def end(self, producer_id: int, marker_offset: int, segment: int, *, commit: bool) -> None:
+        """End a producer's open transaction by a marker in the segment with this base offset."""
+        oldest = next(iter(self.open)) == producer_id
+        first = self.open.pop(producer_id)
+        if oldest:
+            self._ending.append((marker_offset, first))
+        if commit:
+            return
+        if not self.indexes or self.indexes[-1].base_offset < segment:
+            self.indexes.append(AbortedIndex(segment, first, marker_offset, marker_offset))
+            if len(self.indexes) > 1:
+                self.used(self.indexes[-2])
+        self.indexes[-1].add(Aborted(first, marker_offset, producer_id))
+
+    def sort_open(self) -> None:
+        self.open = dict(sorted(self.open.items(), key=itemgetter(1)))
+
+    def cut(self, end: int) -> None:
+        """Forget the markers from this offset on, after `open` was set back. They could not be written."""
+        self.sort_open()
+        del self._ending[bisect_left(self._ending, (end, -1)) :]
+        self.strict_end = min(self.strict_end, end)
+        while self.indexes and (last := self.indexes[-1]).last_marker >= end:
+            last.replace([each for each in last.between(0, end) if each.marker_offset < end])
+            if not last.size:
+                self.indexes.pop()
+
+    def indexes_for(self, start: int, end: int) -> list[AbortedIndex]:
+        """Those that may have a transaction with an offset in `start..end`."""
+        later = self.indexes[bisect_left(self.indexes, start, key=_last_marker) :]
+        return [index for index in later if index.first_offset < end]
+
+    def used(self, index: AbortedIndex) -> None:
+        """An index was read or saved. The one that is unused for longest may leave the memory."""
+        self._resident = [*(each for each in self._resident if each is not index), index]
+        if len(self._resident) > RESIDENT_MAX:
+            oldest = self._resident.pop(0)
+            if oldest.saved and oldest not in self.indexes[-1:]:
+                oldest.entries = None
+
+    def forget_below(self, offset: int) -> list[AbortedIndex]:
+        """Drop and return the indexes that end below an offset."""
+        gone = self.indexes[: bisect_left(self.indexes, offset, key=_last_marker)]
+        if gone:
+            del self.indexes[: len(gone)]
+            self._resident = [index for index in self._resident if index.last_marker >= offset]
+            self.forgotten_end = gone[-1].last_marker + 1
+        return gone
+
+    def encode(self) -> bytes:
+        """The beginning of a snapshot. The open transactions are stored with their producers."""
+        parts = [_ending.pack(*pair) for pair in self._ending] + [index.summary for index in self.indexes]
+        return _counts.pack(len(self._ending), len(self.indexes)) + b"".join(parts)
+
+    def restore(self, payload: bytes) -> int:
+        """Returns the number of bytes used. Raises struct.error when the payload is cut."""
+        endings, indexes = _counts.unpack_from(payload)
+        middle = _counts.size + endings * _ending.size
+        end = middle + indexes * SUMMARY_BYTES
+        self._ending = [_ending.unpack_from(payload, at) for at in range(_counts.size, middle, _ending.size)]
+        self.indexes = [AbortedIndex.of_summary(payload, at) for at in range(middle, end, SUMMARY_BYTES)]
+        return int(end)
