@@ -226,6 +226,9 @@ def _batch(batch: DumpedBatch, records: bool) -> dict[str, Any]:
         "crc": "ok" if batch.crc_matches else "wrong",
         "sealed": batch.sealed,
     }
+    if batch.marker is not None:
+        facts["marker"] = "commit" if batch.marker.commit else "abort"
+        facts["coordinator_epoch"] = batch.marker.coordinator_epoch
     if records:
         facts["record_list"] = [_record(record) for record in batch.records]
         facts["unreadable"] = batch.unreadable

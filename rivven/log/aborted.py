@@ -14,8 +14,7 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from rivven.log.files import Buffer
-from rivven.records.batch import parse_header
+from rivven.records.batch import BytesLike, parse_header
 
 ENTRIES_MAX = 16_384
 """A segment is closed after this many aborts, so that an index takes at most 384 KiB."""
@@ -32,7 +31,7 @@ class Aborted(NamedTuple):
     producer_id: int
 
 
-def decode_entries(entries: Buffer) -> Iterator[Aborted]:
+def decode_entries(entries: BytesLike) -> Iterator[Aborted]:
     return map(Aborted._make, _entry.iter_unpack(entries))
 
 
@@ -114,7 +113,7 @@ class AbortedBatches:
         return own[at] if at < len(own) and own[at].first_offset <= offset else None
 
 
-def fit_to_batches(aborted: list[Aborted], buffers: list[Buffer]) -> tuple[list[Aborted], list[Buffer]]:
+def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[list[Aborted], list[BytesLike]]:
     """Correct an answer from a log with gaps, where markers may be gone.
 
     Within one answer, a consumer drops a producer's batches until it meets the marker. So a transaction is

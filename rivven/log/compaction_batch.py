@@ -105,7 +105,7 @@ def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
 
 def clean_marker(batch: memoryview, header: BatchHeader, rules: Rules, needed: bool) -> Cleaned:
     """The outcome for a marker. Its delete horizon begins with the first pass in which it is not `needed`."""
-    if needed or header.base_offset >= rules.end_offset:
+    if needed or not header.is_transactional or header.base_offset >= rules.end_offset:
         return _UNCHANGED
     if header.delete_horizon_ms is not None:
         return Cleaned(Kept.DROPPED) if rules.now_ms >= header.delete_horizon_ms else _UNCHANGED

@@ -12,8 +12,9 @@ from dataclasses import dataclass
 
 from rivven.log.files import Files
 from rivven.log.scanning import BatchDamaged, scan
-from rivven.log.sealing import SEGMENT_HEADER_BYTES, frame_intact, parse_segment_header
+from rivven.log.sealing import SEGMENT_HEADER_BYTES, frame_intact, frame_marker, parse_segment_header
 from rivven.records.batch import BatchHeader, CorruptBatch, Record, crc_matches, read_records
+from rivven.records.control import Marker, read_marker
 from rivven.records.unreadable import RecordsUnreadable
 
 SEALED = "they are sealed"
@@ -22,7 +23,7 @@ SEALED = "they are sealed"
 @dataclass(frozen=True, slots=True)
 class DumpedBatch:
     """One batch. `unreadable` says why its records could not be opened. If it is sealed, the header's CRC is
-    0 and `crc_matches` is about the frame."""
+    not the batch's, and `crc_matches` is about the frame."""
 
     position: int
     header: BatchHeader
@@ -30,6 +31,7 @@ class DumpedBatch:
     records: tuple[Record, ...] = ()
     unreadable: str | None = None
     sealed: bool = False
+    marker: Marker | None = None
 
 
 def dump_segment(files: Files, path: str, *, records: bool = False) -> Iterator[DumpedBatch]:
@@ -45,14 +47,15 @@ def dump_segment(files: Files, path: str, *, records: bool = False) -> Iterator[
     start = SEGMENT_HEADER_BYTES if sealed else 0
     for position, header, batch in scan(file, start, file.size(), sealed=sealed, check_crc=False):
         if sealed:
-            yield DumpedBatch(position, header, frame_intact(batch), (), SEALED if records else None, True)
+            intact = frame_intact(batch)
+            marker = frame_marker(header) if intact and header.is_control else None
+            yield DumpedBatch(position, header, intact, (), SEALED if records else None, True, marker)
             continue
         intact = crc_matches(batch, 0, header)
-        if not records or not intact:
-            yield DumpedBatch(position, header, intact)
-            continue
         try:
-            yield DumpedBatch(position, header, intact, tuple(read_records(batch, 0, header)))
+            marker = read_marker(batch, 0, header) if intact and header.is_control else None
+            opened = tuple(read_records(batch, 0, header)) if intact and records else ()
+            yield DumpedBatch(position, header, intact, opened, marker=marker)
         except RecordsUnreadable as error:
             yield DumpedBatch(position, header, intact, (), str(error))
 

@@ -138,12 +138,8 @@ def test_records_without_key_go() -> None:
     assert keys_of(clean(batch, rules({})).batch) == [(b"a", 11)]
 
 
-def test_control_transactional_and_unreadable_batches_stay_byte_for_byte() -> None:
+def test_unreadable_batches_stay_byte_for_byte() -> None:
     gone = rules({b"a": 900, b"k": 900})
-    control = build_batch([Record(10, 1, b"a", b"v")], control=True)
-    transactional = build_batch([Record(10, 1, b"a", b"v")], transactional=True)
-    assert clean(control, gone).kept is Kept.UNCHANGED
-    assert clean(transactional, gone).kept is Kept.UNCHANGED
     broken = seal_batch(parse_header(build_batch([Record(10, 1, b"k", b"v")])), b"\xff" * 9)
     assert clean(broken, gone) == Cleaned(Kept.UNREADABLE)
     boastful = seal_batch(parse_header(broken)._replace(record_count=2**31 - 1), b"\x00" * 20)

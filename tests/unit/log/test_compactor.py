@@ -100,6 +100,12 @@ class SegmentsOnDisk:
         )
         return CleanableView(str(self.directory), segments, self.config, {})
 
+    async def aborted_entries(self, start: int, end: int) -> bytes:
+        return b""
+
+    def forget_aborted(self, offset: int) -> None:
+        pass
+
     async def replace_segments(self, old: Sequence[int], prepared: PreparedSegment) -> bool:
         if not self.replaces:
             return False
