@@ -1,12 +1,12 @@
 """Committed offsets: OffsetCommit (8), OffsetFetch (9), OffsetDelete (47).
 
-Handlers translate; who may commit is the group machine's decision. Reading needs no machine: what is
-committed is durable, and no transaction can hold an offset back, so `require_stable` is always satisfied.
+Handlers translate; who may commit is the group machine's decision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
@@ -16,6 +16,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
 from rivven.groups.events import CommittedOffset
+from rivven.groups.pending import UNSTABLE
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
@@ -109,8 +110,20 @@ class GroupOffsetHandlers:
         self._partition_count = partition_count
 
     async def offset_commit(self, context: RequestContext, request: Any) -> Any:
-        """One error per partition; an unknown partition does not stop the others."""
-        response, turn = m.OffsetCommitResponse(), this_turn()
+        commit = partial(self._commit, context, request)
+        return m.OffsetCommitResponse(
+            topics=await self.commit_each(request, commit, _Committed, _CommittedTopic)
+        )
+
+    async def commit_each(
+        self,
+        request: Any,
+        commit: Callable[[list[OffsetToCommit]], Awaitable[tuple[ErrorCode, ...]]],
+        entry_type: Any,
+        topic_type: Any,
+    ) -> list[Any]:
+        """The topics of an answer to OffsetCommit or TxnOffsetCommit. An unknown partition stops no other."""
+        topics, turn = [], this_turn()
         entries: list[Any] = []
         offsets: list[OffsetToCommit] = []
         for topic in request.topics:
@@ -119,7 +132,7 @@ class GroupOffsetHandlers:
             for asked in topic.partitions:
                 if turn.over():
                     await turn.next()
-                entry = _Committed(partition_index=asked.partition_index)
+                entry = entry_type(partition_index=asked.partition_index)
                 answers.append(entry)
                 if not 0 <= asked.partition_index < count:
                     entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -134,16 +147,16 @@ class GroupOffsetHandlers:
                         asked.committed_metadata or "",
                     )
                 )
-            response.topics.append(_CommittedTopic(name=topic.name, partitions=answers))
+            topics.append(topic_type(name=topic.name, partitions=answers))
         for start in range(0, len(offsets), OFFSETS_AT_ONCE):
-            codes = await self._commit(context, request, offsets[start : start + OFFSETS_AT_ONCE])
+            codes = await commit(offsets[start : start + OFFSETS_AT_ONCE])
             if len(offsets) > OFFSETS_AT_ONCE:
                 await turn.after_command()
             else:
                 turn.again()
             for entry, code in zip(entries[start : start + OFFSETS_AT_ONCE], codes, strict=True):
                 entry.error_code = code
-        return response
+        return topics
 
     async def _commit(
         self, context: RequestContext, request: Any, offsets: list[OffsetToCommit]
@@ -167,14 +180,14 @@ class GroupOffsetHandlers:
         """A null list means every topic that the caller may describe. v8+ can name several groups."""
         version = context.api_version
         if version < 8:
-            table, code = self._table(context, request.group_id)
+            table, code = self._table(context, request.group_id, request.require_stable)
             if code is not ErrorCode.NONE:
                 return _refused(request.topics, version, code)
             topics = await self._fetch(context, table, request.topics, _Fetched, _FetchedTopic)
             return m.OffsetFetchResponse(topics=topics)
         response = m.OffsetFetchResponse()
         for group in request.groups:
-            table, code = self._table(context, group.group_id)
+            table, code = self._table(context, group.group_id, request.require_stable)
             entry = _GroupAnswer(group_id=group.group_id, error_code=code)
             if code is ErrorCode.NONE:
                 entry.topics = await self._fetch(
@@ -185,11 +198,11 @@ class GroupOffsetHandlers:
                 await this_turn().next()
         return response
 
-    def _table(self, context: RequestContext, group_id: str) -> tuple[OffsetTable, ErrorCode]:
+    def _table(self, context: RequestContext, group_id: str, stable: bool) -> tuple[OffsetTable, ErrorCode]:
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.GROUP, group_id):
             return {}, ErrorCode.GROUP_AUTHORIZATION_FAILED
         try:
-            return self._coordinator.committed_offsets(group_id), ErrorCode.NONE
+            return self._coordinator.committed_offsets(group_id, stable=stable), ErrorCode.NONE
         except RivvenError as error:
             return {}, error.code
 
@@ -271,7 +284,7 @@ def _offset(entry_type: Any, index: int, committed: CommittedOffset, code: Error
         committed_offset=committed.offset,
         committed_leader_epoch=committed.leader_epoch,
         metadata=committed.metadata,
-        error_code=code,
+        error_code=ErrorCode.UNSTABLE_OFFSET_COMMIT if committed is UNSTABLE else code,
     )
 
 

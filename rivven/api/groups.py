@@ -32,8 +32,8 @@ from rivven.groups.commands import (
 )
 from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.sharding import shard_of
 from rivven.protocol import messages as m
+from rivven.shards.sharding import shard_of
 from rivven.types import Operation, ResourceType
 
 _log = logging.getLogger("rivven.api.groups")

@@ -14,6 +14,7 @@ from msgspec import Struct
 from rivven.errors import ErrorCode
 from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
+from rivven.shards.transactional import Producer
 
 
 class JoinGroup(Struct, frozen=True):
@@ -110,6 +111,8 @@ class CommitOffsets(Struct, frozen=True):
     """v2-4: how long this client wants its offsets kept; -1 is the broker's setting."""
     knows_missing_groups: bool = False
     """v9+: a group that does not exist has an error code of its own."""
+    producer: Producer | None = None
+    """Set if the offsets belong to this producer's transaction."""
 
 
 class DeleteOffsets(Struct, frozen=True):

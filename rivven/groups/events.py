@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from rivven.groups.group import Group, GroupStored
+from rivven.shards.transactional import Producer, TransactionEnded
 
 
 class CommittedOffset(NamedTuple):
@@ -46,7 +47,14 @@ class OffsetRemoved(Struct, frozen=True):
     partition: int
 
 
-DurableEvent = GroupStored | GroupRemoved | OffsetStored | OffsetRemoved
+class OffsetStaged(Struct, frozen=True):
+    """Durable: an offset that counts once this producer's transaction is committed."""
+
+    producer: Producer
+    offset: OffsetStored
+
+
+DurableEvent = GroupStored | GroupRemoved | OffsetStored | OffsetRemoved | OffsetStaged | TransactionEnded
 
 
 class GroupMoved(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 Pure (see `machine.state_machine`). Two layers that never mix:
 
-* durable: `stored` and `offsets`, the latest event per key; what a restart finds.
+* durable: `stored`, `offsets` and `pending`, the latest event per key; what a restart finds.
 * volatile: `_groups`, groups as they live now, with waiting tickets and deadlines. A group without an entry
   is read from the durable layer: nobody waits, and every member has a full session before it.
 
@@ -43,15 +43,18 @@ from rivven.groups.events import (
     GroupRemoved,
     GroupRested,
     OffsetRemoved,
+    OffsetStaged,
     OffsetStored,
     SessionRenewed,
     VolatileEvent,
 )
 from rivven.groups.group import Group, GroupState, GroupStored, restored
+from rivven.groups.pending import PendingOffsets
 from rivven.groups.settings import GroupSettings
 from rivven.groups.transition import Transition
 from rivven.machine.state_machine import JournalRecord, Outcome, Wake
 from rivven.machine.timers import Timers
+from rivven.shards.transactional import TransactionEnded
 
 GROUPS_PER_WAKE = 64
 """Groups whose deadlines are handled in one turn of the event loop; the next wake, a millisecond later,
@@ -70,6 +73,7 @@ class GroupMachine:
         self._settings = settings
         self.stored: dict[str, GroupStored] = {}
         self.offsets: dict[str, OffsetTable] = {}
+        self.pending = PendingOffsets()
         self._groups: dict[str, Group] = {}
         self._timers = Timers()
 
@@ -81,7 +85,7 @@ class GroupMachine:
 
     def group_ids(self) -> Iterable[str]:
         """Every group there is, each once, in no useful order."""
-        return {**dict.fromkeys(self.stored), **dict.fromkeys(self.offsets), **dict.fromkeys(self._groups)}
+        return dict.fromkeys((*self.stored, *self.offsets, *self.pending.by_group, *self._groups))
 
     def group(self, group_id: str, now_ms: int) -> Group | None:
         """The group as it stands; the caller must not change it. None when there is none."""
@@ -91,7 +95,7 @@ class GroupMachine:
         stored = self.stored.get(group_id)
         if stored is not None:
             return restored(stored, now_ms)
-        return Group(group_id) if group_id in self.offsets else None
+        return Group(group_id) if group_id in self.offsets or group_id in self.pending.by_group else None
 
     # -- the machine's protocol ------------------------------------------------------------------------------
 
@@ -102,6 +106,8 @@ class GroupMachine:
         match event:
             case OffsetStored(group_id, topic, partition, committed):
                 self.offsets.setdefault(group_id, {}).setdefault(topic, {})[partition] = committed
+                if group_id in self.pending.by_group:
+                    self.pending.overtake(group_id, topic, partition)
             case SessionRenewed():
                 self._renew(event)
             case GroupMoved(group):
@@ -123,6 +129,13 @@ class GroupMachine:
                     self._timers.set(group_id, None)
             case OffsetRemoved(group_id, topic, partition):
                 self._drop_offset(group_id, topic, partition)
+                self.pending.overtake(group_id, topic, partition)
+            case OffsetStaged():
+                self.pending.stage(event)
+            case TransactionEnded(producer, marker):
+                for offset in self.pending.end(producer.id, marker.commit):
+                    table = self.offsets.setdefault(offset.group_id, {})
+                    table.setdefault(offset.topic, {})[offset.partition] = offset.committed
 
     def snapshot(self) -> Iterator[DurableEvent]:
         yield from self.stored.values()
@@ -130,6 +143,7 @@ class GroupMachine:
             for topic, partitions in topics.items():
                 for partition, committed in partitions.items():
                     yield OffsetStored(group_id, topic, partition, committed)
+        yield from self.pending
 
     def encode(self, event: DurableEvent) -> JournalRecord:
         return stored_records.encode(event)
@@ -225,11 +239,15 @@ class GroupMachine:
             # The layout with an expiry has no leader epoch; the versions that ask for one send none.
             epoch = offset.leader_epoch if expire_ms < 0 else -1
             committed = CommittedOffset(offset.offset, epoch, offset.metadata, now_ms, expire_ms)
-            events.append(OffsetStored(command.group_id, offset.topic, offset.partition, committed))
+            stored = OffsetStored(command.group_id, offset.topic, offset.partition, committed)
+            events.append(stored if command.producer is None else OffsetStaged(command.producer, stored))
         renewed: tuple[VolatileEvent, ...] = ()
-        if group is not None and command.member_id in group.members:
+        if group is not None and command.member_id in group.members and command.producer is None:
             renewed = (_renewal(group, command.member_id, now_ms),)
         return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
+
+    def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now_ms: int) -> Outcome:
+        return _answer(ticket, None, events=(command,))
 
     def _delete_offsets(self, command: DeleteOffsets, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
@@ -242,14 +260,14 @@ class GroupMachine:
             if group.protocol_type != offsets.CONSUMER:
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
             in_use = offsets.subscribed_topics(group)
-        stored = self.offsets_of(command.group_id)
+        stored, pending = self.offsets_of(command.group_id), self.pending.partitions(command.group_id)
         events, codes = [], []
         for topic, partition in command.partitions:
             if in_use is None or topic in in_use:
                 codes.append(ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC)
                 continue
             codes.append(ErrorCode.NONE)
-            if partition in stored.get(topic, ()):
+            if partition in stored.get(topic, ()) or (topic, partition) in pending:
                 events.append(OffsetRemoved(command.group_id, topic, partition))
         return _answer(ticket, tuple(codes), events=tuple(events))
 
@@ -261,10 +279,13 @@ class GroupMachine:
             if group is None:
                 continue
             table = self.offsets_of(group_id)
-            gone = offsets.expired(group, table, self._settings, now_ms)
+            pending = self.pending.partitions(group_id)
+            gone = [
+                key for key in offsets.expired(group, table, self._settings, now_ms) if key not in pending
+            ]
             events += [OffsetRemoved(group_id, topic, partition) for topic, partition in gone]
             count += len(gone)
-            nothing_left = len(gone) == sum(map(len, table.values()))
+            nothing_left = not pending and len(gone) == sum(map(len, table.values()))
             if nothing_left and group.idle and group_id in self.stored:
                 events.append(GroupRemoved(group_id))
         return _answer(ticket, count, events=tuple(events))
@@ -276,6 +297,8 @@ class GroupMachine:
                 events += [OffsetRemoved(group_id, topic, partition) for partition in topics[topic]]
             if len(events) >= command.limit:
                 break
+        for group_id, pending in self.pending.by_group.items():
+            events += [OffsetRemoved(group_id, *key) for key in pending if key[0] in command.topics]
         events = events[: command.limit]
         return _answer(ticket, len(events), events=tuple(events))
 
@@ -293,6 +316,7 @@ class GroupMachine:
             for topic, partitions in self.offsets_of(group_id).items()
             for partition in partitions
         ]
+        events += [OffsetRemoved(group_id, *key) for key in self.pending.partitions(group_id)]
         if group_id in self.stored:
             events.append(GroupRemoved(group_id))
         return _answer(ticket, ErrorCode.NONE, events=tuple(events), volatile=(GroupRested(group_id),))
@@ -322,6 +346,7 @@ _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] 
     LeaveGroup: GroupMachine._leave,
     Wake: GroupMachine._wake,
     CommitOffsets: GroupMachine._commit,
+    TransactionEnded: GroupMachine._end_transaction,
     DeleteOffsets: GroupMachine._delete_offsets,
     ExpireOffsets: GroupMachine._expire,
     ForgetTopics: GroupMachine._forget_topics,

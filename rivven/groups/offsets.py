@@ -33,13 +33,14 @@ def check_commit(command: CommitOffsets, group: Group | None) -> ErrorCode:
     if command.generation < 0 and group.state is GroupState.EMPTY:
         return ErrorCode.NONE
     if command.generation < 0 and not command.member_id and command.instance_id is None:
-        return ErrorCode.UNKNOWN_MEMBER_ID
+        # Before version 3, TxnOffsetCommit cannot name a member.
+        return ErrorCode.UNKNOWN_MEMBER_ID if command.producer is None else ErrorCode.NONE
     error = check_member(group, command.member_id, command.instance_id)
     if error is not ErrorCode.NONE:
         return error
     if command.generation != group.generation:
         return ErrorCode.ILLEGAL_GENERATION
-    if group.state is GroupState.COMPLETING:
+    if group.state is GroupState.COMPLETING and command.producer is None:
         return ErrorCode.REBALANCE_IN_PROGRESS
     return ErrorCode.NONE
 

@@ -15,12 +15,20 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from rivven.groups.events import CommittedOffset, DurableEvent, GroupRemoved, OffsetRemoved, OffsetStored
+from rivven.groups.events import (
+    CommittedOffset,
+    DurableEvent,
+    GroupRemoved,
+    OffsetRemoved,
+    OffsetStaged,
+    OffsetStored,
+)
 from rivven.groups.group import GroupStored, StoredMember
 from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
+from rivven.shards.transactional import TransactionalRecord, TransactionEnded
 
 _VERSION = struct.Struct(">h")
 
@@ -45,12 +53,23 @@ def encode(event: DurableEvent) -> JournalRecord:
             return JournalRecord(_group_key(event.group_id), _group_value(event))
         case GroupRemoved(group_id):
             return JournalRecord(_group_key(group_id), None)
+        case OffsetStaged(producer, offset):
+            return TransactionalRecord.of(producer, *encode(offset))
+        case TransactionEnded():
+            return TransactionalRecord.of(event, None, None)
 
 
 def decode(record: JournalRecord) -> DurableEvent | None:
     """The event of a record, None for kinds of another group type. Raises ValueError if unreadable."""
     try:
-        return _decode(record)
+        if not isinstance(record, TransactionalRecord):
+            return _decode(record)
+        if isinstance(record.part, TransactionEnded):
+            return record.part
+        offset = _decode(record)
+        if not isinstance(offset, OffsetStored):
+            raise ValueError("a transaction in __consumer_offsets holds something other than an offset")
+        return OffsetStaged(record.part, offset)
     except (ProtocolError, struct.error) as error:
         raise ValueError(f"a record of __consumer_offsets does not parse: {error}") from error
 

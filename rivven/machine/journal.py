@@ -78,6 +78,10 @@ class Journal(ABC):
         self.on_entry(Entry(self.committed_index, records))
 
 
+class EntryRefused(RivvenError):
+    """`append` raises this for a fault of that one entry. Nothing was written, and the journal goes on."""
+
+
 class JournalFailed(RivvenError):
     """The journal could not make a change durable; the client cannot know whether it ever will be."""
 

@@ -22,7 +22,7 @@ from typing import Any, Generic, TypeVar
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.machine.journal import Entry, Journal, JournalCorrupt
+from rivven.machine.journal import Entry, EntryRefused, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, StateMachine, Wake
 
 _log = logging.getLogger("rivven.machine")
@@ -167,8 +167,11 @@ class Runner(Generic[M]):
                 self._waiting.pop(ticket, None)
             raise
         if outcome.events:
-            self._journal_events(outcome)
-            return
+            try:
+                self._journal_events(outcome)
+                return
+            except EntryRefused as error:
+                outcome = Outcome(replies=() if ticket is None else ((ticket, error.with_traceback(None)),))
         self._apply_speculative(outcome)
         if self._decisions:
             if outcome.replies:
@@ -182,6 +185,8 @@ class Runner(Generic[M]):
         encode = self._speculative.encode
         try:
             durable = self._journal.append([encode(event) for event in outcome.events])
+        except EntryRefused:
+            raise
         except RivvenError as error:
             # Earlier appends may still be committed, so the machine is rebuilt only after they have ended.
             self._refusal = error

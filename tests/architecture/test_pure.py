@@ -29,8 +29,8 @@ PURE = (
     "rivven.cluster.replication.leading",
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
-    "!rivven.groups.journal",  # reads and appends the partition
-    "!rivven.groups.term",  # times the commits of a leader
+    "rivven.shards.sharding",
+    "rivven.shards.transactional",
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them

@@ -6,9 +6,9 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from rivven.errors import ErrorCode as E
-from rivven.groups.sharding import shard_of
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.shards.sharding import shard_of
 from tests.cluster.served import coordinator, in_racks, reassigned, write
 from tests.conformance.client import fresh
 

@@ -55,7 +55,7 @@ REFUSES_NOBODY = {
     "cluster.metadata.tokens:USES_MAX": "how many uses one command notes",
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "groups.groups:INT64_MAX": "a number of the protocol",
-    "groups.journal:BATCH_BYTES_MAX": "how offsets are written",
+    "shards.journal:BATCH_BYTES_MAX": "how offsets are written",
     "config.settings:*": "numbers of the protocol",
     "protocol.*:MAX_UVARINT": "a number of the protocol",
     "protocol.buffers:*": "memory kept for the next request",

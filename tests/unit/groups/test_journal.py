@@ -8,12 +8,12 @@ import pytest
 
 from rivven.clock import SystemClock
 from rivven.errors import StorageFailed
-from rivven.groups import journal as journal_module
-from rivven.groups.journal import PartitionJournal
 from rivven.machine.journal import Entry, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, parse_header
 from rivven.records.record import Record
+from rivven.shards import journal as journal_module
+from rivven.shards.journal import PartitionJournal
 from tests.unit.groups.store import MemoryStore
 
 A, B, C = (JournalRecord(name, b"value of " + name) for name in (b"a", b"b", b"c"))
@@ -160,7 +160,7 @@ async def test_a_bad_checksum_is_named_and_stops_the_load() -> None:
     store = MemoryStore()
     await PartitionJournal(store, SystemClock()).append([A])
     store.batches[0][-1] ^= 1
-    with pytest.raises(JournalCorrupt, match="offset 0 of __consumer_offsets"):
+    with pytest.raises(JournalCorrupt, match="^bad checksum at offset 0$"):
         await loaded(store)
 
 

@@ -24,10 +24,12 @@ from rivven.groups.commands import (
     SyncGroup,
 )
 from rivven.groups.group import GroupState
-from rivven.groups.service import CoordinatorLoading, CoordinatorUnavailable, GroupCoordinator
+from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
-from rivven.groups.sharding import shard_of
 from rivven.log.reading import ReadResult
+from rivven.shards import service as shards
+from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
+from rivven.shards.sharding import shard_of
 from tests.unit.groups.store import MemoryStore
 
 SHARDS = 4
@@ -177,7 +179,7 @@ async def test_a_shard_that_cannot_be_read_is_unavailable_and_the_others_serve(
 async def test_a_shard_whose_keys_come_later_is_loaded_then(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(service_module, "RELOAD_SECONDS", 0.001)
+    monkeypatch.setattr(shards, "RELOAD_SECONDS", 0.001)
     first = await node.start()
     await first.submit(commit("g"))
     before = first.committed_offsets("g")

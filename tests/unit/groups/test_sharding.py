@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.groups.sharding import java_string_hash, shard_of
+from rivven.shards.sharding import java_string_hash, shard_of
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,11 @@ import pytest
 from rivven.cluster.metadata.rows import Row, changed
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
-from rivven.groups import term
 from rivven.groups.commands import CommitOffsets, JoinGroup, OffsetToCommit
-from rivven.groups.service import CoordinatorLoading, CoordinatorUnavailable, GroupCoordinator, NotCoordinator
+from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
+from rivven.shards import term
+from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable, NotCoordinator
 from tests.unit.cluster.data_plane import DataPlane
 from tests.unit.cluster.held_copy import HeldCopy
 

@@ -1,4 +1,4 @@
-"""One period in which this node leads a partition of `__consumer_offsets`, as a store for a journal.
+"""One period in which this node leads a partition of an internal topic, as a store for a journal.
 
 A shard's memory matches the log only while nobody else has written there and every append has a known
 outcome. The term ends when either is in doubt, and nothing is written through it afterwards.
@@ -13,6 +13,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.waiting import Committed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.reading import ReadResult
+from rivven.records.control import Marker
 
 COMMIT_SECONDS = 5.0
 """How long an append waits for the followers: Kafka's default of offsets.commit.timeout.ms."""
@@ -26,7 +27,7 @@ class Term:
 
     def __init__(self, partition: Partition, in_doubt: Callable[[], None]) -> None:
         self.partition = partition
-        self._epoch = partition.leader_epoch
+        self.leader_epoch = partition.leader_epoch
         self._in_doubt = in_doubt
         self._began = asyncio.get_running_loop().time()
         self._appended = False
@@ -35,7 +36,7 @@ class Term:
 
     @property
     def current(self) -> bool:
-        return not self._ended and self.partition.leads and self.partition.leader_epoch == self._epoch
+        return not self._ended and self.partition.leads and self.partition.leader_epoch == self.leader_epoch
 
     @property
     def overdue(self) -> bool:
@@ -55,11 +56,21 @@ class Term:
         return await self.partition.read_from(offset, max_bytes)
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
+        return self._writable().append_internal(batch, now_ms)
+
+    def append_marker(
+        self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
+    ) -> int:
+        return self._writable().append_marker(
+            producer_id, producer_epoch, marker, now_ms, transaction_version=transaction_version
+        )
+
+    def _writable(self) -> Partition:
         if not self.current:
             raise _ended()
         self.partition.check_replicas()
         self._appended = True
-        return self.partition.append_internal(batch, now_ms)
+        return self.partition
 
     def when_committed(self, last_offset: int, callback: Committed) -> None:
         if not self._appended:  # Loading waits for the records of earlier terms, however long that takes.

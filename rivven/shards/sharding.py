@@ -1,4 +1,4 @@
-"""Which partition of `__consumer_offsets` a group belongs to, as every Kafka broker computes it. Pure."""
+"""Which partition of its internal topic a group or transactional id belongs to, as in Kafka. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def java_string_hash(text: str) -> int:
     return value - (1 << 32) if value >= 1 << 31 else value
 
 
-def shard_of(group_id: str, count: int) -> int:
+def shard_of(key: str, count: int) -> int:
     """abs(hash) modulo the partition count; the one number without an absolute value counts as 0."""
-    value = java_string_hash(group_id)
+    value = java_string_hash(key)
     return 0 if value == _INT32_MIN else abs(value) % count

@@ -1,8 +1,8 @@
-"""A machine's journal in a partition of `__consumer_offsets`, through the ordinary partition log.
+"""A machine's journal in a partition of an internal topic, through the ordinary partition log.
 
 One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
 turn of the event loop share a batch. It does not know what the records mean, and never compacts: the log's
-own compactor keeps the latest value per key, which is all that groups and offsets need.
+own compactor keeps the latest value per key, which is all that its machines need.
 
 When the log refuses a batch (disk full) everything appended before it first completes, everything appended
 after it fails with it, and then the journal is usable again. When a written batch cannot be committed it is
@@ -13,15 +13,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from functools import partial
 from typing import Protocol
 
 from rivven.clock import Clock
 from rivven.errors import RivvenError
+from rivven.log.producers import SequenceRefused
 from rivven.log.reading import ReadResult
-from rivven.machine.journal import Journal, JournalCorrupt
+from rivven.machine.journal import EntryRefused, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, crc_matches, iterate_batches, read_records
+from rivven.records.control import Marker, read_marker
 from rivven.records.record import Record
+from rivven.shards.transactional import Producer, TransactionalRecord, TransactionEnded
 
 LOAD_BYTES = 1 << 20
 """Bytes per read while loading. Parsing them blocks other tasks for a few milliseconds."""
@@ -38,6 +42,9 @@ class PartitionStore(Protocol):
     """The part of `cluster.partition.Partition` that the journal needs."""
 
     @property
+    def leader_epoch(self) -> int: ...
+
+    @property
     def log_start_offset(self) -> int: ...
 
     @property
@@ -45,6 +52,12 @@ class PartitionStore(Protocol):
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         """Append one batch; returns its last offset. A RivvenError means that nothing was written."""
+        ...
+
+    def append_marker(
+        self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
+    ) -> int:
+        """Like `append_internal`, for the end of a transaction."""
         ...
 
     def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None:
@@ -119,6 +132,11 @@ class PartitionJournal(Journal):
         if self._refusal is not None:
             self._refused.append(append)
             return append.future
+        if records and isinstance(records[0], TransactionalRecord):
+            # It is written at once, so that no marker comes between its verification and its batch.
+            self._write()
+            self._write_batch([append], records[0].part)
+            return append.future
         self._unwritten.append(append)
         if len(self._unwritten) == 1:
             loop.call_soon(self._write)
@@ -151,16 +169,15 @@ class PartitionJournal(Journal):
         if batch:
             self._write_batch(batch)
 
-    def _write_batch(self, appends: list[_Append]) -> None:
+    def _write_batch(self, appends: list[_Append], part: Producer | TransactionEnded | None = None) -> None:
         if self._refusal is not None:
             self._refused += appends
             return
-        now_ms = self._clock.now_ms()
-        journal_records = [record for append in appends for record in append.records]
-        records = [Record(index, now_ms, key, value) for index, (key, value) in enumerate(journal_records)]
         try:
-            last_offset = self._store.append_internal(build_batch(records), now_ms)
+            last_offset = self._store_batch(appends, part)
         except RivvenError as error:
+            if part is not None and isinstance(error, SequenceRefused):
+                raise EntryRefused(error.message, error.code) from None
             self._refusal = error
             self._refused += appends
             if not self._written:
@@ -168,6 +185,20 @@ class PartitionJournal(Journal):
             return
         self._written += 1
         self._store.when_committed(last_offset, lambda error: self._settle(appends, error))
+
+    def _store_batch(self, appends: list[_Append], part: Producer | TransactionEnded | None) -> int:
+        now_ms = self._clock.now_ms()
+        if isinstance(part, TransactionEnded):
+            return self._store.append_marker(
+                *part.producer, part.marker, now_ms, transaction_version=part.version
+            )
+        journal_records = [record for append in appends for record in append.records]
+        records = [Record(index, now_ms, key, value) for index, (key, value) in enumerate(journal_records)]
+        if part is None:
+            batch = build_batch(records)
+        else:
+            batch = build_batch(records, producer_id=part.id, producer_epoch=part.epoch, transactional=True)
+        return self._store.append_internal(batch, now_ms)
 
     def _settle(self, appends: list[_Append], error: RivvenError | None) -> None:
         self._written -= 1
@@ -202,10 +233,14 @@ def _records(buffer: bytes | bytearray | memoryview) -> list[JournalRecord]:
     found: list[JournalRecord] = []
     for position, header in iterate_batches(buffer):
         if not crc_matches(buffer, position, header):
-            raise JournalCorrupt(f"bad checksum at offset {header.base_offset} of __consumer_offsets")
-        if header.is_control:
+            raise JournalCorrupt(f"bad checksum at offset {header.base_offset}")
+        if not header.record_count or (header.is_control and not header.is_transactional):
             continue
-        found += [
-            JournalRecord(record.key, record.value) for record in read_records(buffer, position, header)
-        ]
+        producer = Producer(header.producer_id, header.producer_epoch)
+        if header.is_control:
+            ended = TransactionEnded(producer, read_marker(buffer, position, header))
+            found.append(TransactionalRecord.of(ended, None, None))
+        else:
+            make = partial(TransactionalRecord.of, producer) if header.is_transactional else JournalRecord
+            found += [make(record.key, record.value) for record in read_records(buffer, position, header)]
     return found

@@ -1,0 +1,78 @@
+"""Offsets in transactions that have not ended yet. Pure.
+
+Of two committed offsets for one partition, the one that was written later counts, whichever marker comes
+first. Compaction follows the same rule, so a replay finds what memory had.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from rivven.groups.commands import OffsetTable
+from rivven.groups.events import CommittedOffset, OffsetStaged, OffsetStored
+
+UNSTABLE = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1)
+"""Stands for an offset that a transaction may still replace. It is compared by identity."""
+
+
+class PendingOffsets:
+    def __init__(self) -> None:
+        self.by_group: dict[str, dict[tuple[str, int], list[OffsetStaged]]] = {}
+        """For each partition at most one offset per producer, the oldest first."""
+        self._by_producer: dict[int, dict[tuple[str, str, int], OffsetStaged]] = {}
+
+    def __iter__(self) -> Iterator[OffsetStaged]:
+        for partitions in self.by_group.values():
+            for line in partitions.values():
+                yield from line
+
+    def partitions(self, group_id: str) -> Collection[tuple[str, int]]:
+        return self.by_group.get(group_id, ())
+
+    def masked(self, group_id: str, table: OffsetTable) -> OffsetTable:
+        """A group's offsets with UNSTABLE for every pending partition."""
+        if group_id not in self.by_group:
+            return table
+        table = {topic: dict(partitions) for topic, partitions in table.items()}
+        for topic, partition in self.by_group[group_id]:
+            table.setdefault(topic, {})[partition] = UNSTABLE
+        return table
+
+    def stage(self, staged: OffsetStaged) -> None:
+        key = _key(staged)
+        if old := self._by_producer.get(staged.producer.id, {}).get(key):
+            self._remove(old)
+        self._by_producer.setdefault(staged.producer.id, {})[key] = staged
+        self.by_group.setdefault(key[0], {}).setdefault(key[1:], []).append(staged)
+
+    def overtake(self, group_id: str, topic: str, partition: int, until: OffsetStaged | None = None) -> None:
+        """Drop the offsets of a partition that were written before `until`, by default all."""
+        for staged in tuple(self.by_group.get(group_id, {}).get((topic, partition), ())):
+            if staged is until:
+                break
+            self._remove(staged)
+
+    def end(self, producer_id: int, commit: bool) -> list[OffsetStored]:
+        """End a producer's transaction, and return the offsets that count from now on."""
+        ended = list(self._by_producer.get(producer_id, {}).values())
+        for staged in ended:
+            if commit:
+                self.overtake(*_key(staged), staged)
+            self._remove(staged)
+        return [staged.offset for staged in ended] if commit else []
+
+    def _remove(self, staged: OffsetStaged) -> None:
+        key = _key(staged)
+        own, partitions = self._by_producer[staged.producer.id], self.by_group[key[0]]
+        del own[key]
+        if not own:
+            del self._by_producer[staged.producer.id]
+        partitions[key[1:]].remove(staged)
+        if not partitions[key[1:]]:
+            del partitions[key[1:]]
+        if not partitions:
+            del self.by_group[key[0]]
+
+
+def _key(staged: OffsetStaged) -> tuple[str, str, int]:
+    return staged.offset.group_id, staged.offset.topic, staged.offset.partition

@@ -1,0 +1,224 @@
+"""The machines of one internal topic on this node: a runner and a journal for each partition that it leads.
+
+It raises only errors that clients of a coordinator know: COORDINATOR_LOAD_IN_PROGRESS (14) while a shard
+loads, COORDINATOR_NOT_AVAILABLE (15) when it cannot be served, and NOT_COORDINATOR (16) when this node does
+not lead its partition.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic
+
+from rivven.clock import Clock
+from rivven.cluster.partition import Partition
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode, RivvenError, StorageFailed
+from rivven.machine.journal import EntryRefused
+from rivven.machine.runner import M, Runner
+from rivven.shards.journal import PartitionJournal, PartitionStore
+from rivven.shards.sharding import shard_of
+from rivven.shards.term import Term
+
+_log = logging.getLogger("rivven.coordinator")
+
+RELOAD_SECONDS = 5.0
+"""Interval between attempts to load unreadable shards. An attempt costs one read if nothing has changed."""
+
+WRITE_PAUSE_SECONDS = 1.0
+"""How long writing commands are refused at once after the log refused a write (disk full). Each refusal makes
+the runner rebuild the deciding machine, which must not happen for every commit of every client."""
+
+
+class CoordinatorLoading(RivvenError):
+    """This shard is still being read; clients retry."""
+
+    code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+
+
+class CoordinatorUnavailable(RivvenError):
+    """This shard cannot be read or written; clients look for the coordinator again and retry."""
+
+    code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+
+
+class NotCoordinator(RivvenError):
+    """This node does not lead the shard's partition; clients look for the coordinator again."""
+
+    code = ErrorCode.NOT_COORDINATOR
+
+
+class Shard(Generic[M]):
+    """One partition's machine, until this node stops leading that partition."""
+
+    def __init__(self, store: PartitionStore, runner: Runner[M]) -> None:
+        self.store = store
+        self.runner = runner
+        self.loading: asyncio.Task[None] | None = None
+        self.loaded = False
+        self.failed = False
+        self.failure: Exception | None = None
+        """Why it could not be loaded."""
+        self.writes_from = 0.0
+        """Commands that write are refused until this moment (monotonic seconds)."""
+
+    def check(self) -> Runner[M]:
+        if self.failed:
+            raise CoordinatorUnavailable("the coordinator is not available")
+        if not self.loaded:
+            if isinstance(self.store, Term) and self.store.overdue:
+                raise CoordinatorUnavailable("the coordinator waits for its followers")
+            raise CoordinatorLoading("the coordinator is loading")
+        return self.runner
+
+
+class Coordinator(ABC, Generic[M]):
+    """Belongs to the event loop.
+
+    `open_store(index)` gives the partition of a shard on a single node. In a cluster it is None, and shards
+    come and go with `follow_role`.
+    """
+
+    topic: ClassVar[str]
+    contents: ClassVar[str]
+    """What the topic holds, for log lines."""
+    writers: ClassVar[tuple[type, ...]]
+    """The commands that are refused early while the partition cannot be written."""
+
+    def __init__(
+        self,
+        count: int,
+        open_store: Callable[[int], PartitionStore] | None,
+        machine: Callable[[], M],
+        clock: Clock,
+        tasks: Tasks,
+    ) -> None:
+        self._count = count
+        self._machine = machine
+        self._clock = clock
+        self._tasks = tasks
+        self._loaded: asyncio.Task[None] | None = None
+        self._closed = False
+        self._shards: dict[int, Shard[M]] = {}
+        if open_store is not None:
+            for index, store in enumerate(map(open_store, range(count))):
+                self._shards[index] = Shard(store, self._runner(store))
+
+    def _runner(self, store: PartitionStore) -> Runner[M]:
+        return Runner(self._machine, PartitionJournal(store, self._clock), self._clock, self._tasks)
+
+    @abstractmethod
+    async def _resume(self, shard: Shard[M]) -> None:
+        """Take up the work that a shard's former coordinator may have left. It has just been loaded."""
+
+    def start(self) -> None:
+        """Begin to load all shards in the background."""
+        self._loaded = self._tasks.spawn(self._load_all(self._shards.copy()), f"load {self.contents}")
+
+    async def wait_loaded(self) -> None:
+        """Wait until every shard has loaded or failed."""
+        if self._loaded is not None:
+            await asyncio.shield(self._loaded)
+
+    async def close(self) -> None:
+        """Answer waiting requests and make the rest durable. The owner cancels the background tasks."""
+        self._closed = True
+        for shard in self._shards.values():
+            if isinstance(shard.store, Term):
+                shard.store.end()  # The followers may be gone already.
+            if shard.loaded:
+                shard.failed = True
+                await shard.runner.close()
+
+    def follow_role(self, partition: Partition) -> None:
+        """Stop the shard of a term that is over, and load it from the log if this node leads now."""
+        if self._closed:
+            return
+        index = partition.index
+        if (old := self._shards.get(index)) is not None:
+            assert isinstance(old.store, Term) and old.loading is not None
+            if old.store.current:
+                return
+            del self._shards[index]
+            old.failed = True
+            old.loading.cancel()
+            old.store.end()
+            self._tasks.spawn(old.runner.close(), f"stop {self.topic}-{index}")
+        if partition.leads:
+            term = Term(partition, lambda: self.follow_role(partition))
+            shard = self._shards[index] = Shard(term, self._runner(term))
+            shard.loading = self._tasks.spawn(self._load(index, shard), f"load {self.topic}-{index}")
+
+    async def _load_all(self, shards: dict[int, Shard[M]]) -> None:
+        for index, shard in shards.items():
+            await self._load(index, shard)
+
+    async def _load(self, index: int, shard: Shard[M]) -> None:
+        try:
+            await shard.runner.start()
+            shard.loaded, shard.failed = True, False
+            await self._resume(shard)
+        except (RivvenError, OSError, ValueError) as error:
+            shard.failed = not shard.loaded
+            if str(error) != str(shard.failure):
+                _log.error("cannot load %s from %s-%d: %s", self.contents, self.topic, index, error)
+            shard.failure = error
+            if shard.failed and isinstance(error, StorageFailed):
+                shard.loading = self._tasks.spawn(
+                    self._load_again(index, shard), f"load {self.topic}-{index}"
+                )
+
+    async def _load_again(self, index: int, shard: Shard[M]) -> None:
+        """Retry a shard that could not be read, because its keys may become available later."""
+        await asyncio.sleep(RELOAD_SECONDS)
+        shard.runner = self._runner(shard.store)
+        await self._load(index, shard)
+        if shard.loaded:
+            _log.warning("%s of %s-%d are here again", self.contents, self.topic, index)
+
+    def shard_of(self, key: str) -> int:
+        """The index of the partition that keeps this key."""
+        return shard_of(key, self._count)
+
+    async def submit_to(self, index: int, command: Any) -> Any:
+        """The reply of one shard. The command is decided before anything is awaited."""
+        try:
+            return await self._ask(self._shard(index), command)
+        except CoordinatorUnavailable:
+            self._shard(index)  # This raises if the shard has moved while the command waited.
+            raise
+
+    async def _gather(self, command: Any) -> list[Any]:
+        """The joined replies of all shards. It fails if any shard cannot answer."""
+        listed: list[Any] = []
+        shards = list(self._shards.values())
+        for shard in shards:
+            shard.check()
+        for shard in shards:
+            listed += await self._ask(shard, command)
+        return listed
+
+    def _shard(self, index: int) -> Shard[M]:
+        shard = self._shards.get(index)
+        if shard is None:
+            raise NotCoordinator("another broker is the coordinator")
+        return shard
+
+    async def _ask(self, shard: Shard[M], command: Any) -> Any:
+        runner = shard.check()
+        if isinstance(command, self.writers) and self._clock.monotonic() < shard.writes_from:
+            raise CoordinatorUnavailable("the coordinator is not available")
+        try:
+            if isinstance(shard.store, Term) and isinstance(command, self.writers):
+                shard.store.partition.check_replicas()  # A refusal by the journal would end all rebalances.
+            return await runner.submit(command)
+        except EntryRefused:
+            raise
+        except RivvenError as error:
+            if error.code is ErrorCode.KAFKA_STORAGE_ERROR:
+                shard.writes_from = self._clock.monotonic() + WRITE_PAUSE_SECONDS
+            # Storage codes mean nothing to a client of a coordinator; 15 makes it retry.
+            raise CoordinatorUnavailable("the coordinator is not available") from error

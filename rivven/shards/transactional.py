@@ -1,0 +1,36 @@
+"""How a machine takes part in a producer's transaction, as the offsets of groups do. Declarations only."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Self
+
+from msgspec import Struct
+
+from rivven.machine.state_machine import JournalRecord
+from rivven.records.control import Marker
+
+
+class Producer(NamedTuple):
+    id: int
+    epoch: int
+
+
+class TransactionEnded(Struct, frozen=True):
+    """A marker for a partition. To a machine it is both a command and the durable event that results."""
+
+    producer: Producer
+    marker: Marker
+    version: int = 1
+    """2 if the producer's epoch was raised for this marker. It is not stored."""
+
+
+class TransactionalRecord(JournalRecord):
+    """A record in a producer's transaction, or its marker. All records of one entry have the same `part`."""
+
+    part: Producer | TransactionEnded
+
+    @classmethod
+    def of(cls, part: Producer | TransactionEnded, key: bytes | None, value: bytes | None) -> Self:
+        record = cls(key, value)
+        record.part = part
+        return record
