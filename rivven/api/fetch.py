@@ -337,11 +337,11 @@ class FetchHandler:
             return
         available = 0
         for want in wanted:
-            partition = want.partition
-            if want.offset < partition.high_watermark and (want.role is None or not want.moved):
-                available += partition.log.reader.bytes_available(
-                    want.offset, want.bound, min(want.max_bytes, limit)
-                )
+            log, end = want.partition.log, want.bound
+            if want.offset < end and (want.role is None or not want.moved):
+                # The index finds a place before the bound. That would cut most transactions short.
+                end = log.written_end if log.transactions else end
+                available += log.reader.bytes_available(want.offset, end, min(want.max_bytes, limit))
             if turn.over():
                 await turn.next()
         largest = max(want.partition.log.config.max_message_bytes for want in wanted)

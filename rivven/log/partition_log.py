@@ -62,9 +62,7 @@ class PartitionLog(LogStore):
                 self.writer.roll(now_ms)
             except StorageFailed:
                 return None
-        bound = self.stable_end(self.high_watermark())
-        if self.copied_end is not None:
-            bound = min(bound, self.copied_end)
+        bound = self._cleanable_end()
         segments = [segment for segment in self.closed_segments() if segment.end_offset <= bound]
         if (
             not segments
@@ -77,6 +75,10 @@ class PartitionLog(LogStore):
             for producer_id, entry in loaded.producers
         }
         return CleanableView(self.path, tuple(segments), self.config, last_offsets)
+
+    def _cleanable_end(self) -> int:
+        stable = self.stable_end(self.high_watermark())
+        return stable if self.copied_end is None else min(stable, self.copied_end)
 
     async def aborted_entries(self, start: int, end: int) -> bytes:
         return await self.reader.aborted_entries(start, end)

@@ -356,6 +356,7 @@ class World:
         await asyncio.sleep(0.01)
         await log.context.epoch_saver.flush()
         await log.context.checkpoints.save(log)
+        aborted = await log.aborted_entries(0, log.log_end_offset) if log.transactions else b""
         if (view := log.cleanable(now)) is None:
             return
         base, end, sealed = (
@@ -365,7 +366,7 @@ class World:
         )
         sources = [Source(*fields) for fields in source_fields(files, keys, *log.key, view.segments)]
         path = cleaned_path(log.path, base, self.random.randbytes(4).hex())
-        work = CompactionPass(files, PassSettings(now, 0, 4096, {}, bytes(16)))
+        work = CompactionPass(files, PassSettings(now, 0, 4096, {}, bytes(16), aborted))
         work.map_keys(sources, 0, end)
         done = work.rewrite(
             sources, Target(*(sealed_target(keys, *log.key, path) if sealed else plain_target(path)))

@@ -1,0 +1,72 @@
+"""Transactions in the copies of a partition, with the real replication on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.simulation.replication.nodes import World
+from tests.simulation.replication.test_nodes import simulated
+from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
+
+
+async def write(world, *batches):
+    leader = world.copy(world.row().leader)
+    for batch in batches:
+        await leader.wait_committed(leader.append_internal(bytearray(batch), world.now_ms()))
+
+
+async def assert_all_show(world, *keys):
+    await world.whole()
+    for node in world.up:
+        assert tuple((await read_committed(world.copy(node).log)).values()) == keys, "the copies differ"
+
+
+@simulated
+async def test_a_marker_that_only_the_old_leader_had_decides_nothing(world):
+    await world.topic()
+    await write(world, data(7, b"a"))
+    world.cut = {(2, 1), (3, 1)}
+    old = world.copy(1)
+    old.append_marker(7, 0, ABORT, world.now_ms())
+    await asyncio.sleep(0.1)
+    assert (old.log.durable_end, old.last_stable_offset) == (2, 0)
+    world.kill(1)
+    world.fence(1)
+    world.cut = set()
+    await assert_all_show(world)
+    await write(world, ending(7, COMMIT))
+    await world.start(1)
+    await assert_all_show(world, b"a")
+
+
+@simulated
+async def test_every_copy_syncs_a_transaction_whatever_flush_messages_says(world):
+    await world.topic(flush_messages=1000, encryption_enabled="true")
+    await write(world, data(7, b"no"), ending(7, ABORT), data(7, b"yes"), ending(7, COMMIT))
+    assert [world.copy(node).log.durable_end for node in world.ids] == [4, 4, 4]
+    for node in world.ids:
+        world.kill(node)
+    await world.start(*world.ids)
+    await assert_all_show(world, b"yes")
+
+
+async def miss_a_marker(world):
+    await world.topic(cleanup_policy="compact")
+    await write(world, data(7, b"no"))
+    await world.stop(3)
+    await write(world, ending(7, ABORT), data(7, b"yes"), ending(7, COMMIT))
+    await world.whole()
+    for node in (1, 2) * 3:
+        await world.compact(world.copy(node).log)
+    assert list(await world.read(world.copy(1))) == [2, 3]
+    await world.start(3)
+    await assert_all_show(world, b"yes")
+
+
+def test_a_follower_that_missed_a_dropped_marker_begins_anew(monkeypatch):
+    World().run(miss_a_marker)
+    monkeypatch.setattr("rivven.cluster.replication.leading.misses_tombstones", lambda *_: False)
+    with pytest.raises(AssertionError, match="the copies differ"):
+        World().run(miss_a_marker)
