@@ -18,6 +18,7 @@ import logging
 from struct import Struct
 
 from rivven.log import partition_notes, plain_history
+from rivven.log.aborted_files import unsaved_indexes
 from rivven.log.batch_order import batch_end, offset_fault
 from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes, remove_oldest
 from rivven.log.epoch_file import load_epochs, save_epochs
@@ -73,6 +74,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> Opened:
         log_end,
         notes,
         kept_bytes=kept_bytes(files, directory, names),
+        touched=bool(unsaved_indexes(producers, log_end)),
         never_plain=plain_history.MARK_NAME in names,
         noted=noted,
     )
