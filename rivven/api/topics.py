@@ -176,7 +176,8 @@ class TopicHandlers:
         )
         if context.api_version < 5:
             return result
-        if not context.access.allowed(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic.name):
+        # The client did not ask for the settings, so leaving them out is not a denial.
+        if not context.access.probe(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic.name):
             result.topic_config_error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             return result
         result.num_partitions = topic.partitions

@@ -126,6 +126,17 @@ def test_a_denial_is_recorded_with_its_reason_and_request(
     assert denied["details"]["count"] == 1 and denied["details"]["client_id"] == "wire"
 
 
+def test_creating_a_topic_with_only_that_right_leaves_no_denial(
+    broker: ShippedBroker, admin: Client, plain: Connection, user: Account
+) -> None:
+    topic, principal = fresh("made"), f"user:{user.user}"
+    admin.allow(user.user, Operation.CREATE, ResourceType.TOPIC, topic)
+    with Client(plain.as_user(user)) as client:
+        assert client.try_create_topic(topic).error_code == 0
+    wait_for(broker, lambda e: e["principal"] == principal and e["event_type"] == "session")
+    assert not [e for e in events(broker) if e["principal"] == principal and e["result"] == "denied"]
+
+
 def test_a_granted_use_is_recorded_first_and_then_counted(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
