@@ -310,6 +310,11 @@ def _cluster_rows(h: HandlerSet) -> list[Row]:
             h.cluster.describe_cluster,
             failed=cluster_admin.describe_cluster_failed,
         ),
+        Row(
+            ApiKey.ALTER_REPLICA_LOG_DIRS,
+            cluster_admin.ALTER_REPLICA_LOG_DIRS_RULES,
+            h.cluster.alter_replica_log_dirs,
+        ),
         Row(ApiKey.DESCRIBE_LOG_DIRS, cluster_admin.DESCRIBE_LOG_DIRS_RULES, h.cluster.describe_log_dirs),
         Row(
             ApiKey.ELECT_LEADERS,

@@ -1,4 +1,4 @@
-"""DescribeLogDirs (35) and DescribeCluster (60): the disk of this node, and the brokers."""
+"""AlterReplicaLogDirs (34), DescribeLogDirs (35), DescribeCluster (60): this node's disk, and the brokers."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ _Broker = m.DescribeClusterResponse.DescribeClusterBroker
 _LogDir = m.DescribeLogDirsResponse.DescribeLogDirsResult
 _LogDirTopic = m.DescribeLogDirsResponse.DescribeLogDirsTopic
 _LogDirPartition = m.DescribeLogDirsResponse.DescribeLogDirsPartition
+_MovedTopic = m.AlterReplicaLogDirsResponse.AlterReplicaLogDirTopicResult
+_Moved = m.AlterReplicaLogDirsResponse.AlterReplicaLogDirPartitionResult
 
 BROKERS = 1
 CONTROLLERS = 2
@@ -44,17 +46,27 @@ def _log_dirs_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
     return m.DescribeLogDirsResponse(error_code=code)  # before v3 an empty list is all that can be said
 
 
+def _moves_failed(request: Any, _version: int, code: ErrorCode) -> Any:
+    response = m.AlterReplicaLogDirsResponse()
+    for directory in request.dirs:
+        for topic in directory.topics:
+            partitions = [_Moved(partition_index=index, error_code=code) for index in topic.partitions]
+            response.results.append(_MovedTopic(topic_name=topic.name, partitions=partitions))
+    return response
+
+
 def describe_cluster_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
     """The answer to an unexpected error."""
     return m.DescribeClusterResponse(error_code=code)
 
 
+ALTER_REPLICA_LOG_DIRS_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_moves_failed),)
 DESCRIBE_LOG_DIRS_RULES = (Require(Operation.DESCRIBE, ResourceType.CLUSTER, denied=_log_dirs_failed),)
 DESCRIBE_CLUSTER_RULES = (Filter(),)  # Any logged-in client may see addresses, but not operations.
 
 
 class ClusterHandlers:
-    """Handles DescribeLogDirs 1-4 and DescribeCluster 0-1."""
+    """Handles AlterReplicaLogDirs 1-2, DescribeLogDirs 1-4 and DescribeCluster 0-1."""
 
     def __init__(self, topology: Topology, cluster_id: str, replicas: Replicas, disk: DiskView) -> None:
         self._topology = topology
@@ -92,6 +104,29 @@ class ClusterHandlers:
                 else 0
             )
         return response
+
+    async def alter_replica_log_dirs(self, context: RequestContext, request: Any) -> Any:
+        """A node has one log directory, so only a move to where the copy already is succeeds."""
+        response, turn = m.AlterReplicaLogDirsResponse(), this_turn()
+        for directory in request.dirs:
+            for topic in directory.topics:
+                result = _MovedTopic(topic_name=topic.name)
+                response.results.append(result)
+                for index in topic.partitions:
+                    code = self._move_error(directory.path, topic.name, index)
+                    result.partitions.append(_Moved(partition_index=index, error_code=code))
+                    if turn.over():
+                        await turn.next()
+        return response
+
+    def _move_error(self, path: str, topic: str, index: int) -> ErrorCode:
+        if path != self._disk.log_dir:
+            return ErrorCode.LOG_DIR_NOT_FOUND
+        if not self._disk.online:
+            return ErrorCode.KAFKA_STORAGE_ERROR
+        if self._replicas.partition(topic, index) is None:
+            return ErrorCode.REPLICA_NOT_AVAILABLE  # kafka-reassign-partitions retries until the copy exists.
+        return ErrorCode.NONE
 
     async def describe_log_dirs(self, context: RequestContext, request: Any) -> Any:
         """The one log directory with the size of its copies of the partitions asked for, of all when null."""

@@ -39,6 +39,7 @@ class ApiKey(IntEnum):
     DELETE_ACLS = 31
     DESCRIBE_CONFIGS = 32
     ALTER_CONFIGS = 33
+    ALTER_REPLICA_LOG_DIRS = 34
     DESCRIBE_LOG_DIRS = 35
     SASL_AUTHENTICATE = 36
     CREATE_PARTITIONS = 37
@@ -104,6 +105,7 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.DELETE_ACLS: _api(1, 3, 2),
     ApiKey.DESCRIBE_CONFIGS: _api(1, 4, 4),
     ApiKey.ALTER_CONFIGS: _api(0, 2, 2),
+    ApiKey.ALTER_REPLICA_LOG_DIRS: _api(1, 2, 2),
     ApiKey.DESCRIBE_LOG_DIRS: _api(1, 4, 2),
     ApiKey.SASL_AUTHENTICATE: _api(0, 2, 2),
     ApiKey.CREATE_PARTITIONS: _api(0, 3, 2),

@@ -173,6 +173,17 @@ def check_log_dirs(answer: Any, version: int, names: Names) -> None:
         assert result.total_bytes > result.usable_bytes > 0
 
 
+def move_log_dir(_version: int, names: Names) -> Any:
+    move = m.AlterReplicaLogDirsRequest
+    topic = move.AlterReplicaLogDirTopic(name=names.topic, partitions=[0])
+    return move(dirs=[move.AlterReplicaLogDir(path="/elsewhere", topics=[topic])])
+
+
+def check_not_moved(answer: Any, _version: int, names: Names) -> None:
+    (result,) = answer.results
+    assert (result.topic_name, result.partitions[0].error_code) == (names.topic, ErrorCode.LOG_DIR_NOT_FOUND)
+
+
 def elect(_version: int, names: Names) -> Any:
     part = m.ElectLeadersRequest.TopicPartitions(topic=names.topic, partitions=[0])
     return m.ElectLeadersRequest(topic_partitions=[part])

@@ -347,6 +347,7 @@ CALLS: dict[ApiKey, CallCase] = {
     ApiKey.DESCRIBE_LOG_DIRS: CallCase(
         lambda version, names: m.DescribeLogDirsRequest(topics=None), admin_calls.check_log_dirs
     ),
+    ApiKey.ALTER_REPLICA_LOG_DIRS: CallCase(admin_calls.move_log_dir, admin_calls.check_not_moved),
     ApiKey.ELECT_LEADERS: CallCase(admin_calls.elect, admin_calls.check_elect),
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: CallCase(admin_calls.reassign, no_errors),
     ApiKey.LIST_PARTITION_REASSIGNMENTS: CallCase(

@@ -10,6 +10,35 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.schema import Request, Response, Struct
 
 
+class AlterReplicaLogDirsRequest(Request, api=ApiKey.ALTER_REPLICA_LOG_DIRS):
+    class AlterReplicaLogDirTopic(Struct):
+        name: str = s.string(entity="topicName")
+        partitions: list[int] = s.array("i32")
+
+    class AlterReplicaLogDir(Struct):
+        path: str = s.string()
+        topics: list[AlterReplicaLogDirsRequest.AlterReplicaLogDirTopic] = s.array("AlterReplicaLogDirTopic")
+
+    dirs: list[AlterReplicaLogDirsRequest.AlterReplicaLogDir] = s.array("AlterReplicaLogDir")
+
+
+class AlterReplicaLogDirsResponse(Response, api=ApiKey.ALTER_REPLICA_LOG_DIRS):
+    class AlterReplicaLogDirPartitionResult(Struct):
+        partition_index: int = s.i32()
+        error_code: int = s.i16()
+
+    class AlterReplicaLogDirTopicResult(Struct):
+        topic_name: str = s.string(entity="topicName")
+        partitions: list[AlterReplicaLogDirsResponse.AlterReplicaLogDirPartitionResult] = s.array(
+            "AlterReplicaLogDirPartitionResult"
+        )
+
+    throttle_time_ms: int = s.i32()
+    results: list[AlterReplicaLogDirsResponse.AlterReplicaLogDirTopicResult] = s.array(
+        "AlterReplicaLogDirTopicResult"
+    )
+
+
 class DescribeLogDirsRequest(Request, api=ApiKey.DESCRIBE_LOG_DIRS):
     class DescribableLogDirTopic(Struct):
         topic: str = s.string(entity="topicName")

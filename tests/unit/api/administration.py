@@ -256,6 +256,11 @@ class World:
                 credentials.ALTER_USER_SCRAM_CREDENTIALS_RULES,
                 credential.alter_user_scram_credentials,
             ),
+            Row(
+                ApiKey.ALTER_REPLICA_LOG_DIRS,
+                cluster_admin.ALTER_REPLICA_LOG_DIRS_RULES,
+                cluster.alter_replica_log_dirs,
+            ),
             Row(ApiKey.DESCRIBE_LOG_DIRS, cluster_admin.DESCRIBE_LOG_DIRS_RULES, cluster.describe_log_dirs),
             Row(ApiKey.ELECT_LEADERS, placement.ELECT_LEADERS_RULES, moves.elect_leaders),
             Row(

@@ -69,6 +69,21 @@ async def test_log_dirs(world: World, version: int) -> None:
     assert denied.error_code == (31 if version >= 3 else 0)
 
 
+async def test_a_copy_moves_only_to_the_directory_it_is_in(world: World) -> None:
+    async def moved(path: str) -> list[int]:
+        move = m.AlterReplicaLogDirsRequest
+        topic = move.AlterReplicaLogDirTopic(name="orders", partitions=[0, 9])
+        request = move(dirs=[move.AlterReplicaLogDir(path=path, topics=[topic])])
+        (result,) = (await world.call(ApiKey.ALTER_REPLICA_LOG_DIRS, 2, request)).results
+        return [partition.error_code for partition in result.partitions]
+
+    await world.topic("orders")
+    assert await moved("/var/lib/rivven") == [ErrorCode.NONE, ErrorCode.REPLICA_NOT_AVAILABLE]
+    assert await moved("/elsewhere") == [ErrorCode.LOG_DIR_NOT_FOUND] * 2
+    world.disk.online = False
+    assert await moved("/var/lib/rivven") == [ErrorCode.KAFKA_STORAGE_ERROR] * 2
+
+
 async def test_an_offline_disk(world: World) -> None:
     world.disk.online = False
     request = m.DescribeLogDirsRequest(topics=None)
