@@ -33,6 +33,7 @@ broker:
   group.initial.rebalance.delay.ms: 0
   # One partition of __consumer_offsets starts faster than fifty.
   offsets.topic.num.partitions: 1
+  transaction.state.log.num.partitions: 1
 
 admin:
   # The HTTPS API that `rivven auth token`, `rivven role` and others use.

@@ -478,6 +478,13 @@ broker:
   # replica.lag.time.max.ms: 30000
   # The largest request accepted before authentication. Accepts: at least 1024.
   # sasl.server.max.receive.size: 524288
+  # The longest transaction.timeout.ms that a producer may ask for. Accepts: at least 1.
+  # transaction.max.timeout.ms: 900000
+  # Partitions of __transaction_state; fixed when the first transactional producer connects. Accepts: 1
+  # to 1000.
+  # transaction.state.log.num.partitions: 50
+  # How long a transactional id is kept after its last transaction. Accepts: at least 1.
+  # transactional.id.expiration.ms: 604800000
   # Default of the topic setting unclean.leader.election.enable.
   # unclean.leader.election.enable: false
 

@@ -380,6 +380,24 @@ OFFSET_DELETE = Audited(
         )
     ],
 )
+WRITE_TXN_MARKERS = Audited(
+    "records_delete",
+    "abort-transaction",
+    lambda request, _version: [
+        Change(
+            _topic(topic.name),
+            {"producer_id": marker.producer_id, "partitions": _shown(topic.partition_indexes, str)},
+        )
+        for marker in request.markers
+        for topic in marker.topics
+    ],
+    lambda _request, response, _version: [
+        Outcome(_topic(topic.name), _worst(topic.partitions))
+        for marker in response.markers
+        for topic in marker.topics
+    ],
+)
+
 ELECT_LEADERS = Audited(
     "cluster_change",
     "elect-leaders",

@@ -5,6 +5,9 @@ What is not a row here is not offered, and ApiVersions lists exactly these rows.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from uuid import UUID
+
 from msgspec import Struct
 
 from rivven.api import (
@@ -27,6 +30,8 @@ from rivven.api import (
     quotas,
     topic_partitions,
     topics,
+    transaction_admin,
+    transactions,
 )
 from rivven.api.table import UNAUDITED, Row, Table
 from rivven.protocol.api import APIS, ApiKey
@@ -56,6 +61,9 @@ class HandlerSet(Struct, frozen=True):
     producers: producers.ProducerHandlers
     quotas: quotas.QuotaHandlers
     topic_partitions: topic_partitions.TopicPartitionsHandler
+    transactions: transactions.TransactionHandlers
+    transaction_admin: transaction_admin.TransactionAdminHandlers
+    topic_name: Callable[[UUID], str | None]
 
 
 def build_table(handlers: HandlerSet) -> Table:
@@ -65,6 +73,7 @@ def build_table(handlers: HandlerSet) -> Table:
             *_session_rows(handlers),
             *_data_rows(handlers),
             *_group_rows(handlers),
+            *_transaction_rows(handlers),
             *_topic_rows(handlers),
             *_config_rows(handlers),
             *_security_rows(handlers),
@@ -109,7 +118,7 @@ def _session_rows(h: HandlerSet) -> list[Row]:
 
 def _data_rows(h: HandlerSet) -> list[Row]:
     return [
-        Row(ApiKey.PRODUCE, produce.PRODUCE_RULES, start=h.produce.start),
+        Row(ApiKey.PRODUCE, produce.PRODUCE_RULES, start=h.produce.start, topic_name=h.topic_name),
         Row(ApiKey.FETCH, fetch.FETCH_RULES, h.fetch.fetch, failed=fetch.fetch_failed),
         Row(ApiKey.LIST_OFFSETS, offsets.LIST_OFFSETS_RULES, h.offsets.list_offsets),
         Row(
@@ -163,6 +172,29 @@ def _group_rows(h: HandlerSet) -> list[Row]:
             group_offsets.OFFSET_DELETE_RULES,
             h.group_offsets.offset_delete,
             audited=audited.OFFSET_DELETE,
+        ),
+    ]
+
+
+def _transaction_rows(h: HandlerSet) -> list[Row]:
+    admin = h.transaction_admin
+    return [
+        Row(ApiKey.ADD_PARTITIONS_TO_TXN, transactions.ADD_PARTITIONS_RULES, h.transactions.add_partitions),
+        Row(ApiKey.ADD_OFFSETS_TO_TXN, transactions.ADD_OFFSETS_RULES, h.transactions.add_offsets),
+        Row(ApiKey.END_TXN, transactions.END_TXN_RULES, h.transactions.end_txn),
+        Row(ApiKey.TXN_OFFSET_COMMIT, transactions.TXN_OFFSET_COMMIT_RULES, h.transactions.txn_offset_commit),
+        Row(
+            ApiKey.WRITE_TXN_MARKERS,
+            transaction_admin.WRITE_TXN_MARKERS_RULES,
+            admin.write_markers,
+            audited=audited.WRITE_TXN_MARKERS,
+        ),
+        Row(ApiKey.DESCRIBE_TRANSACTIONS, transaction_admin.DESCRIBE_TRANSACTIONS_RULES, admin.describe),
+        Row(
+            ApiKey.LIST_TRANSACTIONS,
+            transaction_admin.LIST_TRANSACTIONS_RULES,
+            admin.list_transactions,
+            failed=transaction_admin.list_failed,
         ),
     ]
 

@@ -42,7 +42,7 @@ from rivven.protocol.pieces import emptied, join, pieces
 from rivven.protocol.schema import Struct
 from rivven.protocol.versions import unsupported_version_frame
 from rivven.telemetry import Metrics
-from rivven.types import CLUSTER_NAME, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _log = logging.getLogger("rivven.api")
 
@@ -106,8 +106,23 @@ class KafkaRequest(Request):
         if not marked.is_list:
             return [(getattr(self.request, marked.name), None)]
         items = getattr(self.request, marked.name) or ()
+        if self.context.api_version >= marked.ids_from:
+            return map(self._named, items)
         names = items if marked.item_field is None else map(attrgetter(marked.item_field), items)
         return zip(names, items, strict=True)
+
+    def _named(self, item: Any) -> tuple[str, Any]:
+        """Give an item the name of its topic id. An unknown id gets a name that no topic can have."""
+        item.name = self.row.topic_name(item.topic_id) or f"id:{item.topic_id}"
+        return item.name, item
+
+    def denial(self, rule: Split, item: Any) -> ErrorCode:
+        """The error of a denied item. Only a caller who may describe a topic learns that its id exists."""
+        if self.context.api_version >= self.row.entities[rule.resource_type].ids_from:
+            name = self.row.topic_name(item.topic_id)
+            if name is None or not self.access.filter(Operation.DESCRIBE, ResourceType.TOPIC, [name]):
+                return ErrorCode.UNKNOWN_TOPIC_ID
+        return DENIED_CODES[rule.resource_type]
 
     def deny(self, rule: Permission | Split, denied: list[Any], allowed: list[Any]) -> None:
         self._metrics.denied(self.row.key)
@@ -223,7 +238,7 @@ class Dispatch:
             response = await self.perform(call)
             if throttle_ms := self.settle(call, response):
                 mute(throttle_ms)
-            if call.turn.pieces == 1:  # It needed no pause so far, so its answer is short too.
+            if response is not None and call.turn.pieces == 1:  # A short request has a short answer.
                 return self.encode(call, response), call.context.lease
             return await self._encode_long(call, response), call.context.lease
         except BaseException:
@@ -253,6 +268,8 @@ class Dispatch:
                 call.request = ended.value
             else:
                 raise LongRequest
+        if call.row.plain_rules and not call.request.transactional_id:
+            call.rules = call.row.plain_rules
         for _ in self._gate.authorize(call):
             pass
         if self._throttling is not None and self._throttling.active:
@@ -270,6 +287,8 @@ class Dispatch:
         call.request = await turn.through(
             parse_request_in_pieces(context.api_key, context.api_version, frame, position)
         )
+        if call.row.plain_rules and not call.request.transactional_id:
+            call.rules = call.row.plain_rules
         await turn.through(self._gate.authorize(call))
         self._begin_usage(call, turn.busy_s)
         return call
@@ -322,6 +341,8 @@ class Dispatch:
         """Run the handler of a call and return its response struct. A Produce comes here only if it is long,
         and its response may be None."""
         if call.refused is not None:
+            if call.row.start is not None and call.request.acks == 0:
+                return None
             code = DENIED_CODES[call.refused.resource_type]
             work = call.turn.through(_refusing(call, call.refused.denied, code))
         elif call.row.start is not None:
@@ -375,7 +396,7 @@ class Dispatch:
         """Charge a finished call to the quotas, before `encode`. Returns for how many milliseconds the
         connection must be muted, which the answer also states. A Produce without an answer can report a
         denial only by closing the connection."""
-        if response is None and call.denied:
+        if response is None and (call.denied or call.refused):
             call.context.session.closing = "produce with acks=0 was denied"
         if call.usage is None or self._throttling is None:
             return 0
@@ -415,8 +436,8 @@ class Dispatch:
         """Add the entries of denied items; yields wherever there may be a pause."""
         version = call.context.api_version
         for rule, items in call.denied:
-            code = DENIED_CODES[rule.resource_type]
             for item in items:
+                code = call.denial(rule, item)
                 for part in pieces(item) if isinstance(item, Struct) else (item,):
                     rule.deny(response, part, version, code)
                     yield

@@ -16,7 +16,7 @@ from rivven.api.context import RequestContext
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter, Require, Rule, Split
 from rivven.api.topology import Topology
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import (
@@ -34,6 +34,7 @@ from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.shards.sharding import shard_of
+from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
 
 _log = logging.getLogger("rivven.api.groups")
@@ -60,10 +61,6 @@ MEMBERS_MAX = 10_000
 
 GROUP_TYPE = "Classic"
 """The only type of group there is here (ListGroups v5)."""
-
-NO_TRANSACTIONS = "transactions are not supported by this broker: unset transactional.id"
-"""Sent with TRANSACTIONAL_ID_AUTHORIZATION_FAILED, the only code at which Java, librdkafka and aiokafka all
-give up at once. librdkafka retries any other forever."""
 
 _NOT_FOUND_TEXT = "the group does not exist"
 
@@ -127,36 +124,48 @@ DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GR
 
 
 class FindCoordinatorHandler:
-    """Handles FindCoordinator 0-5. A group's coordinator leads its partition of `__consumer_offsets`."""
+    """Handles FindCoordinator 0-5. A key's coordinator leads its partition of an internal topic."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, transactions: Transactions) -> None:
+        self._transactions = transactions
         self._topology = topology
 
     async def find_coordinator(self, context: RequestContext, request: Any) -> Any:
-        """Needs Describe on each group; a transactional id is refused for good."""
+        """Needs Describe on each group or transactional id."""
         if context.api_version < 4:
-            return _single(self._find(context, request.key_type, request.key))
+            return _single(await self._find(context, request.key_type, request.key))
         response, turn = m.FindCoordinatorResponse(), this_turn()
         for key in request.coordinator_keys:
-            response.coordinators.append(self._find(context, request.key_type, key))
+            response.coordinators.append(await self._find(context, request.key_type, key))
             if turn.over():
                 await turn.next()
         return response
 
-    def _find(self, context: RequestContext, key_type: int, key: str) -> Any:
+    async def _find(self, context: RequestContext, key_type: int, key: str) -> Any:
         if key_type == KEY_TRANSACTION:
-            # This check is only for the audit trail. It does not change the answer.
-            context.access.allowed(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, key)
-            return _not_found(key, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS)
+            if not context.access.allowed(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, key):
+                return _not_found(
+                    key,
+                    ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                    "not authorised for this transactional id",
+                )
+            try:
+                await self._transactions.coordinator()
+            except RivvenError as error:
+                return _not_found(key, error.code, error.message)
+            return self._leader(context, TRANSACTION_TOPIC, key)
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.GROUP, key):
             return _not_found(key, ErrorCode.GROUP_AUTHORIZATION_FAILED, "not authorised for this group")
         if key_type != KEY_GROUP:
             return _not_found(key, ErrorCode.INVALID_REQUEST, f"unknown coordinator key type {key_type}")
-        rows = self._topology.rows(GROUP_TOPIC)
+        return self._leader(context, GROUP_TOPIC, key)
+
+    def _leader(self, context: RequestContext, topic: str, key: str) -> Any:
+        rows = self._topology.rows(topic)
         node_id = rows[shard_of(key, len(rows))].leader if rows else self._topology.node_id
         found = self._topology.endpoint(node_id, context.session.listener)
         if found is None:
-            return _not_found(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "the group's partition has no leader")
+            return _not_found(key, ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader")
         return _Coordinator(key=key, node_id=node_id, host=found.host, port=found.port, error_message="")
 
 

@@ -3,7 +3,8 @@
 `start` is synchronous. Batches that are cheap to check are appended before it returns, so that pipelined
 requests of one connection keep their order while their waits overlap. Other batches (large compressed ones,
 or those that need recompression or further checks) reserve their place in the partition's order while a
-thread or a worker process opens them.
+thread or a worker process opens them. A transactional batch may have to wait for its coordinator, and then
+holds back only the later batches of its own producer.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Split
+from rivven.api.rules import Require, Split
 from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.topology import LEADER_MOVED, Topology
+from rivven.api.transactions import known_code
+from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
@@ -36,10 +39,18 @@ from rivven.records.validation import (
     target_codec,
     validate_produce,
 )
+from rivven.shards.service import CoordinatorLoading
+from rivven.shards.transactional import Producer
+from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
 
 DEFAULT_TIMEOUT_MS = 30_000
 """For a request without a timeout in a cluster, where a missing follower may never return."""
+
+ADDS_PARTITIONS_SINCE = 12
+"""From this version on, a batch adds its partition to the transaction (KIP-890)."""
+
+TOPIC_IDS_SINCE = 13
 
 _Entry = m.ProduceResponse.PartitionProduceResponse
 _TopicEntry = m.ProduceResponse.TopicProduceResponse
@@ -50,10 +61,22 @@ def _deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
     entries = [
         _Entry(index=partition.index, error_code=code, base_offset=-1) for partition in item.partition_data
     ]
-    response.responses.append(_TopicEntry(name=item.name, partition_responses=entries))
+    response.responses.append(
+        _TopicEntry(name=item.name, topic_id=item.topic_id, partition_responses=entries)
+    )
 
 
-PRODUCE_RULES = (Split(Operation.WRITE, ResourceType.TOPIC, deny=_deny),)
+def _failed(request: Any, version: int, code: ErrorCode) -> Any:
+    response = m.ProduceResponse()
+    for topic in request.topic_data:
+        _deny(response, topic, version, code)
+    return response
+
+
+PRODUCE_RULES = (
+    Require(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, denied=_failed, if_transactional=True),
+    Split(Operation.WRITE, ResourceType.TOPIC, deny=_deny),
+)
 
 
 class _Pending:
@@ -91,7 +114,7 @@ class _Pending:
 
 
 class ProduceHandler:
-    """Handles Produce 3-11. A single node has no `topology`."""
+    """Handles Produce 3-13. A single node has no `topology`."""
 
     def __init__(
         self,
@@ -101,7 +124,11 @@ class ProduceHandler:
         produced: Callable[[int, int], None],
         limits: RecordLimits = NO_LIMITS,
         topology: Topology | None = None,
+        transactions: Transactions | None = None,
     ) -> None:
+        self._transactions = transactions
+        self._admitting: dict[tuple[Partition, Producer], asyncio.Task[RivvenError | None]] = {}
+        """The newest batch of each transactional producer that is not appended yet."""
         self._topology = topology
         self._gaps = SequenceGaps()
         self._limits = limits if limits.any else None
@@ -120,14 +147,18 @@ class ProduceHandler:
         pending = _Pending(response, respond, silent=acks == 0)
         for topic in request.topic_data:
             entries: list[Any] = []
-            response.responses.append(_TopicEntry(name=topic.name, partition_responses=entries))
+            response.responses.append(
+                _TopicEntry(name=topic.name, topic_id=topic.topic_id, partition_responses=entries)
+            )
             for data in topic.partition_data:
                 entry = _Entry(index=data.index, base_offset=-1)
                 entries.append(entry)
                 try:
-                    self._begin(context, pending, topic.name, data, acks, entry)
+                    self._begin(context, pending, topic, data, acks, entry, request.transactional_id)
                 except RivvenError as error:
                     _report(entry, error)
+                    if context.api_version >= TOPIC_IDS_SINCE and name_problem(topic.name):
+                        entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
         if pending.silent:
             _close_on_error(context, response)
         elif pending.outstanding > 1 and (request.timeout_ms > 0 or self._topology is not None):
@@ -136,19 +167,30 @@ class ProduceHandler:
         pending.finish_one()
 
     def _begin(
-        self, context: RequestContext, pending: _Pending, topic: str, data: Any, acks: int, entry: Any
+        self,
+        context: RequestContext,
+        pending: _Pending,
+        topic: Any,
+        data: Any,
+        acks: int,
+        entry: Any,
+        transactional_id: str | None,
     ) -> None:
         if acks not in (-1, 0, 1):
             raise RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
-        partition = self._replicas.leader(topic, data.index)
-        if self._replicas.is_internal(topic):
+        partition = self._replicas.leader(topic.name, data.index)
+        if context.api_version >= TOPIC_IDS_SINCE and partition.topic_id.int != topic.topic_id.int:
+            raise RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
+        if self._replicas.is_internal(topic.name):
             raise RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
         config = partition.log.config
         records = data.records
         if records is None:
             raise InvalidRecord("no record batch")
-        header = validate_produce(records, api_version=context.api_version, config=config)
+        header = validate_produce(
+            records, api_version=context.api_version, config=config, transactional=bool(transactional_id)
+        )
         if self._topology is not None and acks == -1:
             partition.check_replicas()
         rules = rules_for(config, self._limits, context.now_ms)
@@ -156,24 +198,100 @@ class ProduceHandler:
         largest = check_inline(records, header, rules, self._room) if codec is None else None
         pending.outstanding += 1
         pending.entries[id(entry)] = entry
+        opened = None
         if largest is None:
-            slot = partition.reserve_slot()
             opened = partial(self._open, records, rules, codec, config.max_message_bytes)
-            self._tasks.spawn(
-                self._open_then_append(context, pending, partition, slot, opened, acks, entry),
-                f"open batch for {topic}-{data.index}",
-            )
-            return
-        if largest != header.max_timestamp:
+        elif largest != header.max_timestamp:
             patch_max_timestamp(records, largest)
             header = header._replace(max_timestamp=largest)
-
-        if partition.has_slots:
+        if transactional_id and header.is_transactional:
+            self._append_transactional(
+                transactional_id, opened, pending, partition, records, header, context, acks, entry
+            )
+        elif opened is not None:
+            slot = partition.reserve_slot()
+            self._tasks.spawn(
+                self._open_then_append(context, pending, partition, slot, opened, acks, entry),
+                f"open batch for {topic.name}-{data.index}",
+            )
+        elif partition.has_slots:
             partition.in_order(
                 lambda: self._append(pending, partition, records, header, context, acks, entry)
             )
         else:
             self._append(pending, partition, records, header, context, acks, entry)
+
+    def _append_transactional(
+        self,
+        transactional_id: str,
+        opened: Callable[[], Awaitable[memoryview]] | None,
+        pending: _Pending,
+        partition: Partition,
+        records: memoryview,
+        header: BatchHeader,
+        context: RequestContext,
+        acks: int,
+        entry: Any,
+    ) -> None:
+        """It takes no slot, because the marker that it may wait for would wait behind that slot."""
+        producer = Producer(header.producer_id, header.producer_epoch)
+        key = partition, producer
+        earlier = self._admitting.get(key)
+        acks = acks and -1  # A commit must not outlive its records.
+        if earlier is None and opened is None and partition.has_open_transaction(*producer):
+            self._append(pending, partition, records, header, context, acks, entry)
+            return
+
+        async def admit_then_append() -> RivvenError | None:
+            """Returns the coordinator's refusal, which also holds for the batches behind this one."""
+            refusal = None
+            try:
+                try:
+                    view = records if opened is None else await opened()
+                finally:
+                    refusal = None if earlier is None else await earlier
+                refusal = refusal or await self._admit(transactional_id, partition, header, context)
+            except RivvenError as error:
+                self._refuse(context, pending, entry, acks, error)
+            except BaseException:
+                self._refuse(context, pending, entry, acks, InvalidRequest("not appended"))
+                raise
+            else:
+                if refusal is None:
+                    self._append(pending, partition, view, parse_header(view), context, acks, entry)
+                else:
+                    self._refuse(context, pending, entry, acks, refusal)
+            finally:
+                if self._admitting.get(key) is asyncio.current_task():
+                    del self._admitting[key]
+            return refusal
+
+        self._admitting[key] = self._tasks.spawn(admit_then_append(), "append a transactional batch")
+
+    async def _admit(
+        self, transactional_id: str, partition: Partition, header: BatchHeader, context: RequestContext
+    ) -> RivvenError | None:
+        """Why a transactional batch may not be appended now, in a code that its producer understands."""
+        assert self._transactions is not None
+        producer, add = (
+            Producer(header.producer_id, header.producer_epoch),
+            context.api_version >= ADDS_PARTITIONS_SINCE,
+        )
+        try:
+            await self._transactions.admit(transactional_id, producer, partition, add=add)
+            if header.base_sequence and partition.log.usable().producers.get(producer.id) is None:
+                # Its first batch may have been refused while the coordinator was away.
+                if add:
+                    return RivvenError(
+                        "an epoch begins with sequence 0", ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+                    )
+                if self._topology is None:  # In a cluster every batch gets this check.
+                    self._gaps.check_first(partition, header, context.now_ms)
+        except CoordinatorLoading as error:
+            return RivvenError(error.message, ErrorCode.NOT_ENOUGH_REPLICAS)  # All producers retry this.
+        except RivvenError as error:
+            return RivvenError(error.message, known_code(error, context.api_version >= 11))
+        return None
 
     async def _open_then_append(
         self,

@@ -1,17 +1,21 @@
-"""InitProducerId (22) and DescribeProducers (61): idempotent producers."""
+"""InitProducerId (22) and DescribeProducers (61): ids and epochs of producers."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter, Split
+from rivven.api.rules import Filter, Require, Split
 from rivven.api.topology import NO_QUORUM
+from rivven.api.transactions import known_code
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
+from rivven.shards.transactional import Producer
+from rivven.transactions.service import Transactions
+from rivven.transactions.state import InitProducer
 from rivven.types import Operation, ResourceType
 
 _Producer = m.DescribeProducersResponse.ProducerState
@@ -21,14 +25,14 @@ _Topic = m.DescribeProducersResponse.TopicResponse
 NONE = -1
 """A producer id or epoch that is not there."""
 
-NO_TRANSACTIONS = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-"""The error for every transactional producer, authorised or not. Of the fitting codes, only this one makes
-Java, librdkafka and aiokafka all give up at once. librdkafka retries any other forever."""
-
 
 def init_producer_id_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
     """The answer to an error: no id."""
     return m.InitProducerIdResponse(error_code=code, producer_id=NONE, producer_epoch=NONE)
+
+
+def _half_given(request: Any) -> bool:
+    return bool((request.producer_id == NONE) != (request.producer_epoch == NONE))
 
 
 def _deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
@@ -39,29 +43,34 @@ def _deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
     response.topics.append(_Topic(name=item.name, partitions=partitions))
 
 
-INIT_PRODUCER_ID_RULES = (Filter(),)
+INIT_PRODUCER_ID_RULES = (
+    Require(
+        Operation.WRITE, ResourceType.TRANSACTIONAL_ID, denied=init_producer_id_failed, if_transactional=True
+    ),
+    Filter(),
+)
 DESCRIBE_PRODUCERS_RULES = (Split(Operation.READ, ResourceType.TOPIC, deny=_deny),)
 
 
 class ProducerHandlers:
     """Handles InitProducerId 0-5 and DescribeProducers 0."""
 
-    def __init__(self, metadata: MetadataService, replicas: Replicas) -> None:
+    def __init__(self, metadata: MetadataService, replicas: Replicas, transactions: Transactions) -> None:
+        self._transactions = transactions
         self._metadata = metadata
         self._replicas = replicas
 
     async def init_producer_id(self, context: RequestContext, request: Any) -> Any:
-        """A fresh id with epoch 0, for whoever may write to some topic (KIP-679)."""
+        """An idempotent producer gets a fresh id, if it may write to some topic (KIP-679)."""
         access, version = context.access, context.api_version
-        if request.transactional_id is not None:
-            access.allowed(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, request.transactional_id)
-            return init_producer_id_failed(request, version, NO_TRANSACTIONS)
+        if request.transactional_id:
+            return await self._init_transactional(request, version)
         if not (
             access.probe_cluster(Operation.IDEMPOTENT_WRITE)
             or access.allowed_any(Operation.WRITE, ResourceType.TOPIC)
         ):
             return init_producer_id_failed(request, version, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        if (request.producer_id == NONE) != (request.producer_epoch == NONE):
+        if request.transactional_id == "" or _half_given(request):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
         # Without transactions an old id (KIP-360) is not continued: a new one is always right.
         try:
@@ -72,6 +81,20 @@ class ProducerHandlers:
             # All producers try again after this code, and some give up at the others.
             return init_producer_id_failed(request, version, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         return m.InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
+
+    async def _init_transactional(self, request: Any, version: int) -> Any:
+        if _half_given(request):
+            return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
+        command = InitProducer(
+            request.transactional_id,
+            request.transaction_timeout_ms,
+            Producer(request.producer_id, request.producer_epoch),
+        )
+        try:
+            producer = await self._transactions.submit(command)
+        except RivvenError as error:
+            return init_producer_id_failed(request, version, known_code(error, version >= 4))
+        return m.InitProducerIdResponse(producer_id=producer.id, producer_epoch=producer.epoch)
 
     async def describe_producers(self, context: RequestContext, request: Any) -> Any:
         """The producers each partition remembers."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
-from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.nodes import LEVELS, TRANSACTIONS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -34,6 +34,10 @@ PEER_LISTENER = "PEERS"
 METADATA_FEATURE = "metadata.version"
 METADATA_VERSION = 25
 """The version of Kafka 4.0 (4.0-IV3), whose protocol this is. Consoles infer features from it."""
+
+TRANSACTION_FEATURE = "transaction.version"
+TRANSACTION_VERSION = 2
+"""Clients that see this level raise their epoch with every transaction (KIP-890)."""
 
 LEVEL_FEATURE = "rivven.cluster.version"
 """The level of a cluster, `Nodes.level`."""
@@ -65,7 +69,11 @@ class QuorumHandlers:
 
     def versions(self) -> ApiVersionsAnswers:
         """The answers of ApiVersions at the present level."""
-        return _versions_at(0 if self._membership is None else self._metadata.image.nodes.level)
+        return _versions_at(self._level)
+
+    @property
+    def _level(self) -> int:
+        return 0 if self._membership is None else self._metadata.image.nodes.level
 
     async def describe_quorum(self, context: RequestContext, request: Any) -> Any:
         """The metadata log as its leader sees it. Learners are what Kafka calls observers."""
@@ -97,11 +105,9 @@ class QuorumHandlers:
             if update.feature in levels:
                 raise InvalidRequest("a feature is named twice")
             levels[update.feature] = update.max_version_level
-            if update.feature == METADATA_FEATURE:
-                if update.max_version_level != METADATA_VERSION:
-                    raise RivvenError(
-                        f"{METADATA_FEATURE} is always {METADATA_VERSION}", ErrorCode.INVALID_UPDATE_VERSION
-                    )
+            if fixed := _fixed_features(self._level).get(update.feature):
+                if update.max_version_level != fixed:
+                    raise RivvenError(f"{update.feature} is always {fixed}", ErrorCode.INVALID_UPDATE_VERSION)
             elif update.feature != LEVEL_FEATURE or self._membership is None:
                 raise RivvenError("this broker has no such feature", ErrorCode.INVALID_UPDATE_VERSION)
         if LEVEL_FEATURE in levels:
@@ -117,10 +123,17 @@ class QuorumHandlers:
         return m.UnregisterBrokerResponse(error_message=None)
 
 
+def _fixed_features(level: int) -> dict[str, int]:
+    features = {METADATA_FEATURE: METADATA_VERSION}
+    if not level or level >= TRANSACTIONS_LEVEL:
+        features[TRANSACTION_FEATURE] = TRANSACTION_VERSION
+    return features
+
+
 @lru_cache(maxsize=2)
 def _versions_at(level: int) -> ApiVersionsAnswers:
     """A single node has level 0. The level only rises, so it also serves as the epoch of the features."""
-    supported = {METADATA_FEATURE: (METADATA_VERSION, METADATA_VERSION)}
+    supported = {name: (version, version) for name, version in _fixed_features(level).items()}
     finalized = supported.copy()
     if level:
         supported[LEVEL_FEATURE], finalized[LEVEL_FEATURE] = LEVELS, (level, level)

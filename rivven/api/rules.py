@@ -79,6 +79,8 @@ class Require(Permission):
     """The `Permission` of a Kafka API. `denied(request, version, code)` builds the answer that refuses."""
 
     denied: Callable[[Any, int, ErrorCode], Any] = field(kw_only=True)
+    if_transactional: bool = field(default=False, kw_only=True)
+    """The rule is left out for a request whose `transactional_id` is null or empty."""
 
 
 @dataclass(frozen=True, slots=True)

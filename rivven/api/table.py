@@ -9,6 +9,7 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 
 from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
@@ -48,6 +49,12 @@ UNAUDITED = frozenset(
         ApiKey.DESCRIBE_TOPIC_PARTITIONS,
         ApiKey.INIT_PRODUCER_ID,
         ApiKey.DESCRIBE_PRODUCERS,
+        ApiKey.ADD_PARTITIONS_TO_TXN,
+        ApiKey.ADD_OFFSETS_TO_TXN,
+        ApiKey.END_TXN,
+        ApiKey.TXN_OFFSET_COMMIT,
+        ApiKey.DESCRIBE_TRANSACTIONS,
+        ApiKey.LIST_TRANSACTIONS,
         ApiKey.DESCRIBE_CONFIGS,
         ApiKey.LIST_CONFIG_RESOURCES,
         ApiKey.DESCRIBE_ACLS,
@@ -82,10 +89,19 @@ class Row:
     start: Starter | None = None
     failed: Failure | None = None
     audited: Audited | None = None
+    topic_name: Callable[[UUID], str | None] = dataclasses.field(default=lambda _topic_id: None)
+    """Finds the name for a `Split`, in the versions that have topic ids instead."""
+    plain_rules: tuple[Rule, ...] = dataclasses.field(init=False, default=())
+    """The rules for a request without a transactional id, if they are fewer."""
     entities: dict[ResourceType, EntityField] = dataclasses.field(init=False, default_factory=dict)
     """Where the request names the resources that the rules are about."""
 
     def __post_init__(self) -> None:
+        plain = tuple(
+            rule for rule in self.rules if not (isinstance(rule, Require) and rule.if_transactional)
+        )
+        if plain != self.rules:
+            object.__setattr__(self, "plain_rules", plain)
         for rule in self.rules:
             if isinstance(rule, Require | Split) and rule.resource_type is not ResourceType.CLUSTER:
                 marked = entity_field(REQUESTS[self.key], ENTITIES[rule.resource_type])

@@ -17,7 +17,7 @@ from rivven.audit.topic_sink import Sent, batches_of
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
@@ -104,7 +104,11 @@ class AuditRelay:
 
     async def _append(self, node_id: int, request: AuditLines) -> int | None:
         partition, key = self._replicas.leader(request.topic, 0), b"%d" % node_id
-        if not self._replicas.is_internal(request.topic) or request.topic == GROUP_TOPIC or not request.lines:
+        if (
+            not self._replicas.is_internal(request.topic)
+            or request.topic in COORDINATOR_TOPICS
+            or not request.lines
+        ):
             raise InvalidRequest("these are no lines for an audit topic")
         partition.check_replicas()
         before, now_ms = partition.log_end_offset, self._clock.now_ms()

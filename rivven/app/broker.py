@@ -1,9 +1,9 @@
 """One broker: every object built from the configuration, started and stopped in order.
 
     bind addresses -> lock and open the data directory -> keys -> metadata -> credentials -> partitions
-      -> group coordinator -> API table -> accept -> background work
+      -> coordinators -> API table -> accept -> background work
 
-Stopping goes the other way: no new connections, finish and answer, groups, metadata, logs.
+Stopping goes the other way: no new connections, finish and answer, coordinators, metadata, logs.
 """
 
 from __future__ import annotations
@@ -65,6 +65,8 @@ from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import ClientTrust
+from rivven.transactions.markers import Markers
+from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
@@ -93,6 +95,7 @@ class Broker:
         self._metadata: MetadataService | None = None
         self._authentication: Authentication | None = None
         self._groups: GroupCoordinator | None = None
+        self._transactions: Transactions | None = None
         self._api_tokens: ApiTokens | None = None
         self._replicas: Replicas | None = None
         self._key_operations: KeyService | None = None
@@ -174,12 +177,22 @@ class Broker:
             await cluster.replicate(metadata, replicas, self._metrics)
             await cluster.register(self._network.endpoints(), self._administration.address, self._sessions)
         self._groups = await open_groups(metadata, replicas, self._clock, self._tasks)
+        self._start_transactions(metadata, replicas, self._groups)
         await self._auditing.connect_topics(metadata, replicas, cluster.audit_relay if cluster else None)
         authentication.start(self._sessions, self._tasks)
         self._accept_connections(metadata, replicas, self._groups, authentication, audit_signing)
         self._start_background(metadata, replicas)
         self._ready = True
         self._auditing.ready(self._network.addresses())
+
+    def _start_transactions(
+        self, metadata: MetadataService, replicas: Replicas, groups: GroupCoordinator
+    ) -> None:
+        cluster, clock, metrics = self._cluster, self._clock, self._metrics
+        links, membership = (cluster.links, cluster.membership) if cluster else (None, None)
+        markers = Markers(metadata, replicas, groups.submit_to, links, membership, clock, metrics)
+        self._transactions = Transactions(metadata, replicas, markers, links, clock, self._tasks, metrics)
+        self._transactions.start()
 
     async def _start_key_operations(
         self,
@@ -291,10 +304,12 @@ class Broker:
         requests = MemoryBudget(limits.request_memory_bytes)
         responses = MemoryBudget(limits.response_memory_bytes)
         self._metrics.watch_memory(lambda: requests.used_bytes, lambda: responses.used_bytes)
+        assert self._transactions is not None
         handlers = build_handlers(
             metadata=metadata,
             replicas=replicas,
             groups=groups,
+            transactions=self._transactions,
             admission=admission,
             responses=responses,
             workers=self._client_workers,
@@ -465,6 +480,8 @@ class Broker:
         if self._metrics_server is not None:
             await self._metrics_server.stop()
         self._metrics.stalls.stop()
+        if self._transactions is not None:
+            await self._transactions.close()
         if self._groups is not None:
             await self._groups.close()
         await self._tasks.cancel_all()

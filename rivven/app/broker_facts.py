@@ -53,7 +53,8 @@ ALWAYS: Final[tuple[Fact, ...]] = (
     ("process.roles", Kind.LIST, ("broker", "controller"), "This process is both."),
     ("remote.log.storage.system.enable", Kind.BOOLEAN, False, "There is no remote storage."),
     ("socket.listen.backlog.size", Kind.INT, BACKLOG, "Connections that may wait to be accepted."),
-    ("transaction.two.phase.commit.enable", Kind.BOOLEAN, False, "There are no transactions."),
+    ("transaction.two.phase.commit.enable", Kind.BOOLEAN, False, "Only the broker decides a commit."),
+    ("transaction.partition.verification.enable", Kind.BOOLEAN, True, "Partitions are always verified."),
     ("unstable.api.versions.enable", Kind.BOOLEAN, False, "Only stable versions are offered."),
     ("unstable.feature.versions.enable", Kind.BOOLEAN, False, "Only stable features are offered."),
 )
@@ -94,6 +95,7 @@ def _of_replication(config: Config) -> Iterator[Fact]:
     selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector" if clustered else None
     yield "auto.leader.rebalance.enable", Kind.BOOLEAN, clustered, "In a cluster, first replicas lead again."
     yield "offsets.topic.replication.factor", Kind.INT, copies, "Reached once there are that many nodes."
+    yield "transaction.state.log.replication.factor", Kind.INT, copies, "As for the offsets."
     yield "replica.selector.class", Kind.STRING, selector, "In a cluster, consumers read in their own rack."
 
 

@@ -21,7 +21,7 @@ from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
 from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import MemberKeys, claim_of
-from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, member_of
+from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.placement import RecoverCluster
 from rivven.cluster.metadata.rows import NO_LEADER, Row
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
@@ -63,8 +63,10 @@ async def found(
         links.address,
         epoch=1,
         software=__version__,
+        levels=LEVELS,
         defaults={ENCRYPTED: "true"} if config.storage.encryption.enabled else {},
     )
+    image.apply(ClusterChanged(LEVELS[1], 0))
     image.apply(NodeChanged(node))
     for topic in list(image.topics.values()):
         epochs = {

@@ -30,6 +30,8 @@ from rivven.api.quotas import QuotaHandlers
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import TopicHandlers, wait_for_partitions
 from rivven.api.topology import Topology
+from rivven.api.transaction_admin import TransactionAdminHandlers
+from rivven.api.transactions import TransactionHandlers
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
@@ -45,6 +47,7 @@ from rivven.identity.token_service import TokenService
 from rivven.log.workers import WorkerPool
 from rivven.records.limits import RecordLimits
 from rivven.telemetry import Metrics
+from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership
@@ -55,6 +58,7 @@ def build_handlers(
     metadata: MetadataService,
     replicas: Replicas,
     groups: GroupCoordinator,
+    transactions: Transactions,
     admission: Admission,
     responses: MemoryBudget,
     workers: WorkerPool,
@@ -80,19 +84,22 @@ def build_handlers(
     encryption = EncryptionRule(key_names)
     configs = ConfigHandlers(metadata, replicas, explicit, encryption, facts)
     quorum = QuorumHandlers(metadata, membership)
+    group_offsets = GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name))
     return HandlerSet(
         versions=VersionsHandler(quorum.versions),
         authentication=AuthenticationHandlers(admission, clock, metrics),
-        produce=ProduceHandler(replicas, workers, tasks, metrics.produced, record_limits, in_cluster),
+        produce=ProduceHandler(
+            replicas, workers, tasks, metrics.produced, record_limits, in_cluster, transactions
+        ),
         fetch=_fetch_handler(metadata, replicas, responses, metrics, in_cluster),
         offsets=OffsetHandlers(replicas),
         metadata=MetadataHandler(
             topology, metadata.image.cluster_id, lambda: metadata.image.view(), replicas, auto_create
         ),
-        find_coordinator=FindCoordinatorHandler(topology),
+        find_coordinator=FindCoordinatorHandler(topology, transactions),
         groups=GroupHandlers(groups),
         group_admin=GroupAdminHandlers(groups),
-        group_offsets=GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name)),
+        group_offsets=group_offsets,
         topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption),
         configs=configs,
         acls=AclHandlers(metadata, enabled=acls_enforced),
@@ -101,7 +108,10 @@ def build_handlers(
         cluster=ClusterHandlers(topology, metadata.image.cluster_id, replicas, disk),
         placement=PlacementHandlers(metadata),
         quorum=quorum,
-        producers=ProducerHandlers(metadata, replicas),
+        producers=ProducerHandlers(metadata, replicas, transactions),
+        transactions=TransactionHandlers(transactions, groups, group_offsets, replicas),
+        transaction_admin=TransactionAdminHandlers(transactions, replicas),
+        topic_name=lambda key: topic.name if (topic := metadata.image.topics_by_id.get(key)) else None,
         quotas=QuotaHandlers(metadata),
         topic_partitions=TopicPartitionsHandler(topology, lambda: metadata.image.view(), replicas),
     )

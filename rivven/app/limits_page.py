@@ -112,6 +112,21 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "bytes",
         ),
     ),
+    "Transactions": (
+        L(
+            "transactional ids, and so open transactions; each partition of their topic has an equal share",
+            "transactions.machine:IDS_MAX",
+            "`POLICY_VIOLATION` (44)",
+        ),
+        L("transactional id", "transactions.machine:ID_BYTES_MAX", "`INVALID_REQUEST` (42)", "bytes"),
+        L("partitions of a transaction", "transactions.machine:PARTITIONS_MAX", "`POLICY_VIOLATION` (44)"),
+        L(
+            "timeout of a transaction",
+            "transaction.max.timeout.ms",
+            "`INVALID_TRANSACTION_TIMEOUT` (50)",
+            "ms",
+        ),
+    ),
     "Users, rules and quotas": (
         L("users with a credential", "cluster.metadata.users:USERS_MAX", POLICY),
         L(

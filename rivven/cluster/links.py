@@ -32,6 +32,8 @@ class Call(IntEnum):
     USERS = 20
     AUDIT = 21
     KEYS = 22
+    MARKERS = 23
+    VERIFY = 24
 
 
 class Unreachable(RivvenError):

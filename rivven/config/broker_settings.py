@@ -40,6 +40,31 @@ def _fixed(
     )
 
 
+_TRANSACTIONS = (
+    _fixed(
+        "transaction.state.log.num.partitions",
+        Kind.INT,
+        50,
+        "Partitions of __transaction_state; fixed when the first transactional producer connects.",
+        minimum=1,
+        maximum=1000,
+    ),
+    _fixed(
+        "transaction.max.timeout.ms",
+        Kind.INT,
+        900_000,
+        "The longest transaction.timeout.ms that a producer may ask for.",
+        minimum=1,
+    ),
+    _fixed(
+        "transactional.id.expiration.ms",
+        Kind.INT,
+        604_800_000,
+        "How long a transactional id is kept after its last transaction.",
+        minimum=1,
+    ),
+)
+
 _GROUPS = (
     _fixed(
         "offsets.topic.num.partitions",
@@ -330,6 +355,7 @@ BROKER_SETTINGS: dict[str, Setting] = table(
     *sorted(
         (
             *_GROUPS,
+            *_TRANSACTIONS,
             *_LOG,
             *_TOKENS,
             *_NETWORK,

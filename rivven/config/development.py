@@ -35,7 +35,11 @@ def development_settings(
             "tls": {"cert_path": str(dev_files / "server.crt"), "key_path": str(dev_files / "server.key")}
         },
         "authorization": {"super_users": ["User:admin"]},
-        "broker": {"group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 1},
+        "broker": {
+            "group.initial.rebalance.delay.ms": 0,
+            "offsets.topic.num.partitions": 1,
+            "transaction.state.log.num.partitions": 1,
+        },
         "admin": {"bind": f"127.0.0.1:{DEV_ADMIN_PORT if usual else 0}"},
         "logging": {"format": "human"},
         **metrics,

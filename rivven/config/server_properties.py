@@ -26,10 +26,12 @@ _INSTEAD = {
     "use authorization: {allow_everyone_if_no_acl_found: true}": r"allow\.everyone\.if\.no\.acl\.found",
     "use node: {rack: NAME}": r"broker\.rack",
     "the broker looks after copies and leaders by itself; leave it out": (
-        r"offsets\.topic\.(replication\.factor|min\.isr)|(num\.)?replica\..*"
+        r"(offsets\.topic|transaction\.state\.log)\.(replication\.factor|min\.isr)|(num\.)?replica\..*"
         r"|auto\.leader\..*|leader\..*|unclean\.leader.*"
     ),
-    "there are no transactions; leave it out": r"transaction.*",
+    "transactions are always verified, and end when they are due; leave it out": (
+        r"transaction\.(abort|remove|partition)\..*"
+    ),
     "the broker finds out by itself; leave it out": (
         r"num\.(network|io|recovery).*threads.*|background\.threads"
     ),

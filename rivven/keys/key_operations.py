@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
@@ -199,7 +199,7 @@ class KeyOperations:
     async def start_over(self, topic: str) -> str:
         """Give new keys to a topic whose keys are lost. Its existing records stay unreadable.
 
-        In the groups topic those records are deleted, because its partitions must be read from the beginning.
+        In a coordinator's topic they are deleted, because its partitions must be read from the beginning.
         Returns the id of the current topic key. Raises RivvenError.
         """
         found = self._topic(topic)
@@ -210,7 +210,7 @@ class KeyOperations:
             stored = self._topic_keys.stored()[found.topic_id]
             known = set(stored.key_ids)
             begun = await self._topics.begin_segments(found, known, self._clock.now_ms())
-            if topic == GROUP_TOPIC:
+            if topic in COORDINATOR_TOPICS:
                 begun += await self._topics.delete_lost(found, known)
         if not made and not begun:
             raise KeyOperationRefused(f"{topic} has the keys of what it holds: there is nothing to give up")

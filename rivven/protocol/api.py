@@ -34,6 +34,11 @@ class ApiKey(IntEnum):
     DELETE_RECORDS = 21
     INIT_PRODUCER_ID = 22
     OFFSET_FOR_LEADER_EPOCH = 23
+    ADD_PARTITIONS_TO_TXN = 24
+    ADD_OFFSETS_TO_TXN = 25
+    END_TXN = 26
+    WRITE_TXN_MARKERS = 27
+    TXN_OFFSET_COMMIT = 28
     DESCRIBE_ACLS = 29
     CREATE_ACLS = 30
     DELETE_ACLS = 31
@@ -62,6 +67,8 @@ class ApiKey(IntEnum):
     DESCRIBE_CLUSTER = 60
     DESCRIBE_PRODUCERS = 61
     UNREGISTER_BROKER = 64
+    DESCRIBE_TRANSACTIONS = 65
+    LIST_TRANSACTIONS = 66
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
 
@@ -80,7 +87,7 @@ def _api(low: int, high: int, flexible_from: int | None, decodable_from: int | N
 
 
 APIS: Final[dict[ApiKey, Api]] = {
-    ApiKey.PRODUCE: _api(0, 11, 9, decodable_from=3),
+    ApiKey.PRODUCE: _api(0, 13, 9, decodable_from=3),
     ApiKey.FETCH: _api(4, 18, 12),
     ApiKey.LIST_OFFSETS: _api(1, 10, 6),
     ApiKey.METADATA: _api(0, 13, 9),
@@ -100,6 +107,11 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.DELETE_RECORDS: _api(0, 2, 2),
     ApiKey.INIT_PRODUCER_ID: _api(0, 5, 2),
     ApiKey.OFFSET_FOR_LEADER_EPOCH: _api(2, 4, 4),
+    ApiKey.ADD_PARTITIONS_TO_TXN: _api(0, 3, 3),
+    ApiKey.ADD_OFFSETS_TO_TXN: _api(0, 4, 3),
+    ApiKey.END_TXN: _api(0, 5, 3),
+    ApiKey.WRITE_TXN_MARKERS: _api(1, 2, 1),
+    ApiKey.TXN_OFFSET_COMMIT: _api(0, 5, 3),
     ApiKey.DESCRIBE_ACLS: _api(1, 3, 2),
     ApiKey.CREATE_ACLS: _api(1, 3, 2),
     ApiKey.DELETE_ACLS: _api(1, 3, 2),
@@ -128,6 +140,8 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.DESCRIBE_CLUSTER: _api(0, 1, 0),
     ApiKey.DESCRIBE_PRODUCERS: _api(0, 0, 0),
     ApiKey.UNREGISTER_BROKER: _api(0, 0, 0),
+    ApiKey.DESCRIBE_TRANSACTIONS: _api(0, 0, 0),
+    ApiKey.LIST_TRANSACTIONS: _api(0, 1, 0),
     ApiKey.LIST_CONFIG_RESOURCES: _api(0, 1, 0),
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _api(0, 0, 0),
 }

@@ -255,7 +255,7 @@ def _data_layout(name: int | str, version: int) -> Layout:
     declared = DATA.get(str(name))
     if declared is None or not declared.__versions__[0] <= version <= declared.__versions__[1]:
         raise ProtocolError(f"{name} version {version} is not known")
-    return Layout(declared, version, flexible=False)
+    return Layout(declared, version, flexible=version >= declared.__flexible_from__)
 
 
 def _compile_response_write(layout: Layout) -> Write:

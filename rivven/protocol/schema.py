@@ -267,11 +267,13 @@ class Response(Message):
 
 
 class Data(Message):
-    """A struct stored inside records rather than sent; classic (not flexible) in the offered versions."""
+    """A struct stored inside records rather than sent."""
 
     __versions__: ClassVar[Span]
+    __flexible_from__: ClassVar[int]
 
-    def __init_subclass__(cls, versions: str) -> None:
+    def __init_subclass__(cls, versions: str, flexible_from: int = FOREVER) -> None:
+        cls.__flexible_from__ = flexible_from
         cls.__versions__ = parse_span(versions)
         DATA[cls.__name__] = cls
 

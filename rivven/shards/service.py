@@ -87,6 +87,8 @@ class Coordinator(ABC, Generic[M]):
     """What the topic holds, for log lines."""
     writers: ClassVar[tuple[type, ...]]
     """The commands that are refused early while the partition cannot be written."""
+    refusals: ClassVar[tuple[type[RivvenError], ...]] = (EntryRefused,)
+    """The errors that reach the caller as they are."""
 
     def __init__(
         self,
@@ -215,7 +217,7 @@ class Coordinator(ABC, Generic[M]):
             if isinstance(shard.store, Term) and isinstance(command, self.writers):
                 shard.store.partition.check_replicas()  # A refusal by the journal would end all rebalances.
             return await runner.submit(command)
-        except EntryRefused:
+        except self.refusals:
             raise
         except RivvenError as error:
             if error.code is ErrorCode.KAFKA_STORAGE_ERROR:

@@ -15,9 +15,10 @@ from rivven.telemetry.replication_metrics import ReplicationMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
+from rivven.telemetry.transaction_metrics import TransactionMetrics
 
 
-class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics):
+class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics, TransactionMetrics):
     """The broker's metrics. Belongs to the event loop except `commit_round`, which the committer thread
     calls."""
 
@@ -29,6 +30,7 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self._define_security()
         self._define_storage()
         self._define_replication()
+        self._define_transactions()
         self._define_loop()
         self._define_membership()
 

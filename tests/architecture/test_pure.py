@@ -31,6 +31,8 @@ PURE = (
     "!rivven.groups.service",  # drives the machines
     "rivven.shards.sharding",
     "rivven.shards.transactional",
+    "rivven.transactions.machine",
+    "rivven.transactions.st*",
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them

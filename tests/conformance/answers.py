@@ -24,6 +24,8 @@ class Names:
     generation: int = -1
     token: bytes = bytes(32)
     """The secret of a delegation token; nobody's unless a test made one."""
+    producer: tuple[int, int] = (1 << 60, 0)
+    """The id and epoch of the producer whose transactional id is the name of the group."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +39,7 @@ class CallCase:
 def error_codes(value: Any) -> Iterator[int]:
     """Every error code anywhere in an answer."""
     for name, inner in _fields(value):
-        if name == "error_code":
+        if name in ("error_code", "partition_error_code"):
             yield int(inner)
         for item in inner if isinstance(inner, list) else [inner]:
             if hasattr(type(item), "__slots__") and not isinstance(item, str | bytes | int | UUID):

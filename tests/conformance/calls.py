@@ -12,6 +12,9 @@ from rivven.protocol.api import ApiKey
 from tests.conformance import admin_calls
 from tests.conformance.answers import NOT_ASKED, CallCase, Names, no_errors
 from tests.conformance.client import batch, fetch_request, fresh, produce_request, read_all
+from tests.conformance.transactional import (
+    Transactional,
+)
 
 VALUE = b"the value"
 
@@ -20,13 +23,20 @@ VALUE = b"the value"
 
 
 def _produce(_version: int, names: Names) -> Any:
-    return produce_request(names.topic, batch(VALUE))
+    request = produce_request(names.topic, batch(VALUE))
+    request.topic_data[0].topic_id = names.topic_id
+    return request
+
+
+def _producer(names: Names) -> Transactional:
+    return Transactional(None, names.group, producer=names.producer)
 
 
 def _check_produce(answer: Any, version: int, names: Names) -> None:
     (topic,) = answer.responses
     (entry,) = topic.partition_responses
-    assert (topic.name, entry.index, entry.error_code) == (names.topic, 0, 0)
+    assert topic.name == names.topic if version < 13 else topic.topic_id == names.topic_id
+    assert (entry.index, entry.error_code) == (0, 0)
     assert entry.base_offset >= 1
     assert entry.log_append_time_ms == -1
     if version >= 5:
@@ -382,6 +392,26 @@ CALLS: dict[ApiKey, CallCase] = {
     ApiKey.DESCRIBE_CLUSTER: CallCase(
         lambda version, names: m.DescribeClusterRequest(), admin_calls.check_cluster
     ),
+    ApiKey.ADD_PARTITIONS_TO_TXN: CallCase(
+        lambda version, names: _producer(names).add_request(names.topic), no_errors
+    ),
+    ApiKey.ADD_OFFSETS_TO_TXN: CallCase(
+        lambda version, names: m.AddOffsetsToTxnRequest(group_id=names.group, **_producer(names).who),
+        no_errors,
+    ),
+    ApiKey.END_TXN: CallCase(
+        lambda version, names: m.EndTxnRequest(committed=True, **_producer(names).who), no_errors
+    ),
+    ApiKey.TXN_OFFSET_COMMIT: CallCase(
+        lambda version, names: _producer(names).offset_request(names.group, names.topic, 1), no_errors
+    ),
+    ApiKey.WRITE_TXN_MARKERS: CallCase(
+        lambda version, names: _producer(names).abort_request(names.topic), no_errors
+    ),
+    ApiKey.DESCRIBE_TRANSACTIONS: CallCase(
+        lambda version, names: m.DescribeTransactionsRequest(transactional_ids=[names.group]), no_errors
+    ),
+    ApiKey.LIST_TRANSACTIONS: CallCase(lambda version, names: m.ListTransactionsRequest(), no_errors),
     ApiKey.DESCRIBE_PRODUCERS: CallCase(_describe_producers, no_errors),
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: CallCase(_describe_partitions, _check_partitions),
 }

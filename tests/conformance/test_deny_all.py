@@ -46,12 +46,20 @@ from tests.conformance.checks import (
     T_READ,
     T_WRITE,
     TOPIC,
+    TXN,
+    X_WRITE,
     Grant,
     first_missing,
 )
 from tests.conformance.client import Client, fresh
+from tests.conformance.transactional import (
+    Transactional,
+)
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
+
+BY_ID = {ApiKey.FETCH, ApiKey.PRODUCE}
+"""Their newest versions name topics by id."""
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +75,7 @@ def names(module_admin: Client) -> Names:
     module_admin.create_topic(topic)
     module_admin.produced(topic, VALUE)
     assert module_admin.commit(group, topic, 1, "note") == 0
+    assert Transactional(module_admin, group).init() == 0
     return Names(topic, module_admin.topic_id(topic), group, module_admin.create_user().user)
 
 
@@ -126,9 +135,11 @@ def check_refused(key: ApiKey, answer: Any) -> None:
         assert codes <= {E.NONE, E.DELEGATION_TOKEN_NOT_FOUND}
     elif key is ApiKey.LIST_GROUPS:
         assert (codes, answer.groups) == ({E.NONE}, [])
+    elif key is ApiKey.LIST_TRANSACTIONS:
+        assert (codes, answer.transaction_states) == ({E.NONE}, [])
     elif key is ApiKey.DESCRIBE_LOG_DIRS:
         assert answer.results == []
-    elif key is ApiKey.FETCH:  # by name, and by id
+    elif key in BY_ID:  # by name, and by id
         assert codes - {E.NONE} in ({E.TOPIC_AUTHORIZATION_FAILED}, {E.UNKNOWN_TOPIC_ID})
     else:
         assert CHECKS[key][1][0] in codes
@@ -185,6 +196,8 @@ def test_denied_records_are_not_written_and_acks_0_closes(
 # -- with exactly one right, or two --------------------------------------------------------------------------
 
 PAIRS: list[list[Grant]] = [
+    [X_WRITE, G_READ, T_WRITE],
+    [X_WRITE, G_READ, T_READ],
     [G_READ, T_READ],
     [G_READ, T_DESCRIBE],
     [G_READ, T_WRITE],
@@ -201,7 +214,7 @@ def _label(held: list[Grant]) -> str:
     return "+".join(f"{operation.name}-{kind.name}" for kind, operation in held)
 
 
-PREFIX = {TOPIC: "matrix-topic", GROUP: "matrix-group"}
+PREFIX = {TOPIC: "matrix-topic", GROUP: "matrix-group", TXN: "matrix-group"}
 
 
 def by_rules(admin: Client, _broker: ShippedBroker, held: list[Grant]) -> Account:
@@ -224,7 +237,9 @@ def by_role(admin: Client, broker: ShippedBroker, held: list[Grant]) -> Account:
     api = AdminApi(Profile("test", {k: str(v) for k, v in settings.items()}, broker.admin_url()))
     permissions = [
         {
-            "resource": "cluster" if kind is CLUSTER else f"{kind.name.lower()}:{PREFIX[kind]}*",
+            "resource": "cluster"
+            if kind is CLUSTER
+            else f"{kind.name.lower().replace('_', '-')}:{PREFIX[kind]}*",
             "actions": [operation.name],
         }
         for kind, operation in held
@@ -247,7 +262,9 @@ def policies() -> str:
         user = f"cedar-{_label(held)}"
         for number, (kind, operation) in enumerate(held):
             action = "".join(word.capitalize() for word in operation.name.split("_"))
-            resource = {TOPIC: "Topic", GROUP: "ConsumerGroup", CLUSTER: "Cluster"}[kind]
+            resource = {TOPIC: "Topic", GROUP: "ConsumerGroup", CLUSTER: "Cluster", TXN: "TransactionalId"}[
+                kind
+            ]
             named = f' when {{ resource.name like "{PREFIX[kind]}*" }}' if kind in PREFIX else ""
             found.append(
                 f'@id("{user}-{number}")\npermit(principal == User::"{user}", action == Action::"{action}",'
@@ -322,9 +339,11 @@ def refusal(key: ApiKey, answer: Any, names: Names) -> E | None:
     """The authorisation error of an answer; for lists, NONE when the name is not in it."""
     if key is ApiKey.LIST_GROUPS:
         return None if names.group in {group.group_id for group in answer.groups} else E.NONE
+    if key is ApiKey.LIST_TRANSACTIONS:
+        return None if answer.transaction_states else E.NONE
     if key is ApiKey.DESCRIBE_LOG_DIRS:
         return None if answer.results else E.CLUSTER_AUTHORIZATION_FAILED
-    if key is ApiKey.FETCH and E.UNKNOWN_TOPIC_ID in error_codes(answer):
+    if key in BY_ID and E.UNKNOWN_TOPIC_ID in error_codes(answer):
         return E.TOPIC_AUTHORIZATION_FAILED  # an id that one may not describe is unknown
     refused = [E(code) for code in error_codes(answer) if code in AUTHORIZATION_CODES]
     return refused[0] if refused else None
@@ -337,7 +356,7 @@ def test_rights_on_another_topic_do_not_help(module_admin: Client, plain: Connec
     with Client(plain.as_user(account)) as client:
         for key in (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.METADATA, ApiKey.DELETE_TOPICS):
             answer = client.call(key, APIS[key].max, CALLS[key].request(APIS[key].max, names))
-            expected = E.UNKNOWN_TOPIC_ID if key is ApiKey.FETCH else E.TOPIC_AUTHORIZATION_FAILED
+            expected = E.UNKNOWN_TOPIC_ID if key in BY_ID else E.TOPIC_AUTHORIZATION_FAILED
             assert set(error_codes(answer)) - {0} == {expected}, key.name
 
 

@@ -78,6 +78,10 @@ def test_a_broker_says_where_it_listens(admin: Client) -> None:
 def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) -> None:
     asked = m.ApiVersionsRequest(client_software_name="console", client_software_version="1")
     answer = admin.call(ApiKey.API_VERSIONS, version, asked)
-    assert [feature.name for feature in answer.supported_features] == ["metadata.version"]
-    (feature,) = answer.finalized_features
+    assert [feature.name for feature in answer.supported_features] == [
+        "metadata.version",
+        "transaction.version",
+    ]
+    feature, transactions = answer.finalized_features
+    assert transactions.max_version_level == 2
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one

@@ -339,20 +339,6 @@ def test_a_duplicate_in_flight_waits_for_its_original(admin: Client, topic: str)
     assert len(admin.values(topic)) == 1
 
 
-def test_transactional_ids_are_refused_for_good(admin: Client) -> None:
-    """Not with a retriable code: clients must report it instead of trying for ever."""
-    retriable = {E.COORDINATOR_LOAD_IN_PROGRESS, E.COORDINATOR_NOT_AVAILABLE, E.NOT_COORDINATOR}
-    request = m.InitProducerIdRequest(transactional_id="tx", transaction_timeout_ms=1000)
-    for version in (0, 5):
-        found = E(admin.call(ApiKey.INIT_PRODUCER_ID, version, request).error_code)
-        assert found is not E.NONE
-        assert found not in retriable
-    coordinator = m.FindCoordinatorRequest(key="tx", key_type=1, coordinator_keys=["tx"])
-    answer = admin.call(ApiKey.FIND_COORDINATOR, 4, coordinator).coordinators[0]
-    assert answer.error_code not in (retriable | {E.NONE})
-    assert answer.error_message
-
-
 def test_an_answer_comes_with_the_commit_and_not_with_the_timeout(admin: Client, topic: str) -> None:
     started = time.monotonic()
     assert code(admin, topic, batch(b"v"), timeout_ms=15_000) is E.NONE

@@ -14,6 +14,9 @@ from rivven.protocol.codec import parse_response
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS, VALUE
 from tests.conformance.client import Client, fresh
+from tests.conformance.transactional import (
+    Transactional,
+)
 from tests.conformance.wire import Closed, Refused, Wire
 from tests.shipped.connection import Account, Connection
 
@@ -66,6 +69,10 @@ def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, versi
             required = admin.call(key, version, case.request(version, names))
             assert required.error_code == ErrorCode.MEMBER_ID_REQUIRED
             names = dataclasses.replace(names, member=required.member_id)
+    elif "TXN" in key.name or "TRANSACTIONS" in key.name:
+        producer = Transactional(admin, names.group)
+        assert producer.init() == producer.send(names.topic, VALUE) == producer.add_offsets(names.group) == 0
+        names = dataclasses.replace(names, producer=(producer.id, producer.epoch))
     elif key in (ApiKey.DESCRIBE_ACLS, ApiKey.DELETE_ACLS):
         admin.call(ApiKey.CREATE_ACLS, 3, CALLS[ApiKey.CREATE_ACLS].request(3, names))
     elif key in (ApiKey.RENEW_DELEGATION_TOKEN, ApiKey.EXPIRE_DELEGATION_TOKEN):
@@ -121,7 +128,7 @@ def test_old_produce_is_listed_and_closes(plain: Connection, names: Names, versi
     ("key", "version"),
     [(key, api.max + 1) for key, api in APIS.items() if key is not ApiKey.API_VERSIONS]
     + [(key, api.min - 1) for key, api in APIS.items() if api.min > 0]
-    + [(4, 0), (99, 0), (-1, 0), (ApiKey.METADATA, -1), (ApiKey.API_VERSIONS, -1), (71, 0), (24, 0)],
+    + [(4, 0), (99, 0), (-1, 0), (ApiKey.METADATA, -1), (ApiKey.API_VERSIONS, -1), (71, 0), (52, 0)],
 )
 def test_an_unknown_api_or_version_closes(plain: Connection, key: int, version: int) -> None:
     with Client(plain) as client:

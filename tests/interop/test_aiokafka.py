@@ -19,7 +19,6 @@ from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 
 PARTITIONS = 6
 
@@ -188,12 +187,3 @@ async def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
 async def test_denied_topic(user: Connection, secret_topic: str) -> None:
     with pytest.raises(TopicAuthorizationFailedError):
         await produce(user, secret_topic, samples(1))
-
-
-async def test_transactions_are_refused_quickly(broker: ShippedBroker) -> None:
-    producer = AIOKafkaProducer(**broker.connection().aiokafka(), transactional_id="open-transaction")
-    started = running_time()
-    with pytest.raises(KafkaError):
-        await producer.start()
-    assert running_time() - started < 5
-    await producer.stop()

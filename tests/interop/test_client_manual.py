@@ -11,7 +11,7 @@ from tests.architecture.source import ROOT
 
 async def test_the_programs_of_the_manual(monkeypatch, capsys):
     page = (ROOT / "docs" / "client.md").read_text(encoding="utf-8")
-    # The transaction needs Apache Kafka: see test_client_with_kafka.py.
+    # Transactions are in test_client_with_kafka.py.
     first, _transaction, administration = re.findall(r"(?ms)^```python\n(.*?)^```", page)
 
     async def run(program):

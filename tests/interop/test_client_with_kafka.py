@@ -1,4 +1,4 @@
-"""The SDK against Apache Kafka: what is not Rivven's own works there too, transactions first of all."""
+"""The SDK against this broker and Apache Kafka: the same works with both, transactions first of all."""
 
 from __future__ import annotations
 
@@ -6,15 +6,18 @@ import asyncio
 
 import pytest
 
+from rivven.testing import Broker
 from rivven_client import TEXT, Admin, Consumer, Producer, Unavailable, sync
-from tests.interop.programs import JavaPrograms
 from tests.shipped.apache_kafka import ApacheKafka
 
-pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def login(java: JavaPrograms, tmp_path_factory: pytest.TempPathFactory):
+@pytest.fixture(scope="module", params=["rivven", pytest.param("kafka", marks=pytest.mark.slow)])
+def login(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
+    if request.param == "rivven":
+        with Broker() as broker:
+            yield broker.settings_for("rivven")
+        return
+    java = request.getfixturevalue("java")
     with ApacheKafka(tmp_path_factory.mktemp("kafka"), java.tool_command) as kafka:
         yield {"servers": kafka.bootstrap, "tls": False}
 

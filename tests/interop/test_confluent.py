@@ -18,7 +18,6 @@ from tests.interop.reference import Reference, as_sample
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
-from tests.shipped.running_time import running_time
 
 DELIVERY_MS = 30_000
 PARTITIONS = 6
@@ -229,15 +228,6 @@ def test_denied_group(user: Connection, topic: str) -> None:
         consume(consumer, 1)
     consumer.close()
     assert caught.value.args[0].code() == KafkaError.GROUP_AUTHORIZATION_FAILED
-
-
-def test_transactions_are_refused_quickly(broker: ShippedBroker) -> None:
-    producer = Producer(broker.connection().librdkafka(transactional_id="open-transaction"))
-    started = running_time()
-    with pytest.raises(KafkaException) as caught:
-        producer.init_transactions(20)
-    assert running_time() - started < 5
-    assert not caught.value.args[0].retriable()
 
 
 def test_topics_are_fetched_by_id(user: Connection, topic: str) -> None:

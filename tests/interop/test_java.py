@@ -120,12 +120,3 @@ def test_denied_topic(java: JavaPrograms, properties: Path, user: Connection, se
     result = java.run("fails", user, properties, topic=secret_topic)
     assert result["failed"]
     assert result["error"].startswith("TopicAuthorizationException")
-
-
-def test_transactions_are_refused_quickly(
-    java: JavaPrograms, properties: Path, broker: ShippedBroker
-) -> None:
-    result = java.run("transaction", broker.connection(), properties, id="open-transaction")
-    assert result["failed"]
-    assert "Timeout" not in result["error"]
-    assert result["seconds"] < 5

@@ -248,10 +248,3 @@ def test_wrong_ca_is_refused(wrong_ca: Connection) -> None:
 def test_denied_topic(user: Connection, secret_topic: str) -> None:
     with pytest.raises(TopicAuthorizationFailedError):
         produce(user, secret_topic, samples(1))
-
-
-def test_transactions_are_refused(broker: ShippedBroker) -> None:
-    producer = KafkaProducer(**broker.connection().kafka_python(), transactional_id="open-transaction")
-    with pytest.raises(KafkaError):
-        producer.init_transactions()
-    producer.close(timeout=1)

@@ -1,7 +1,6 @@
 """kcat kept running: as members of a group that come and go, and as a producer whose broker restarts.
 
 A kcat process is one member and ends with its input, so the members are processes and the input is a pipe.
-Also what it must not be kept waiting for: transactions.
 """
 
 from __future__ import annotations
@@ -153,16 +152,6 @@ def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker,
         process.stdin.close()
         assert process.wait(90) == 0, process.stderr.read().decode()
     assert [row.value for row in reference.read(topic)] == [b"%d" % index for index in range(count)]
-
-
-def test_transactions_are_refused_quickly(kcat: str, user: Connection, topic: str, tmp_path: Path) -> None:
-    properties = user.librdkafka_file(tmp_path / "client.properties")
-    command = [kcat, "-F", str(properties), "-X", f"transactional.id={topic}", "-P", "-t", topic, "-p", "0"]
-    started = time.monotonic()
-    done = subprocess.run(command, input=b"x\n", capture_output=True, timeout=40, check=False)
-    assert time.monotonic() - started < 5
-    assert done.returncode != 0
-    assert "transactions are not supported by this broker" in done.stderr.decode()
 
 
 def _wait_for(condition: Callable[[], bool]) -> None:

@@ -133,10 +133,3 @@ def test_denied_topic(node: NodePrograms, user: Connection, secret_topic: str, c
     result = node.run(client, "fails", user, topic=secret_topic)
     assert result["failed"]
     assert "authoriz" in result["error"].lower()
-
-
-@each_client
-def test_transactions_are_refused(node: NodePrograms, broker: ShippedBroker, topic: str, client: str) -> None:
-    result = node.run(client, "transaction", broker.connection(), id="open-transaction", topic=topic)
-    assert result["failed"]
-    assert result["seconds"] < 15  # the five seconds of the promise are for Java, librdkafka and aiokafka

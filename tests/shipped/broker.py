@@ -44,6 +44,7 @@ FAST_SETTINGS = {
     "group.initial.rebalance.delay.ms": 0,
     "group.min.session.timeout.ms": 1000,
     "offsets.topic.num.partitions": 4,
+    "transaction.state.log.num.partitions": 4,
 }
 
 # For brokers that live longer than five minutes. Many sample records have timestamps of years ago, and

@@ -17,7 +17,10 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 NODES_MAX = 100
 """Every node has connections to every other, and sends heartbeats to all voters."""
 
-LEVELS = (1, 1)
+TRANSACTIONS_LEVEL = 2
+"""From this level on, every node understands transactional batches and markers."""
+
+LEVELS = (1, 2)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""
 

@@ -13,8 +13,13 @@ from msgspec import Struct
 GROUP_TOPIC = "__consumer_offsets"
 """The internal topic that holds consumer groups and their offsets."""
 
+TRANSACTION_TOPIC = "__transaction_state"
+
+COORDINATOR_TOPICS = (GROUP_TOPIC, TRANSACTION_TOPIC)
+"""The topics that are the journals of machines."""
+
 RESERVED_TOPICS = frozenset(
-    {GROUP_TOPIC, "__transaction_state", "__share_group_state", "__cluster_metadata", "__rivven_audit"}
+    {GROUP_TOPIC, TRANSACTION_TOPIC, "__share_group_state", "__cluster_metadata", "__rivven_audit"}
 )
 """Names that clients may not create: what they hold is the broker's."""
 

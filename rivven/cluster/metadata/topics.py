@@ -34,7 +34,12 @@ from rivven.cluster.metadata.config_changes import (
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
 from rivven.cluster.metadata.rows import Row, Rules, first_row, pack_rows, unpack_rows
-from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
+from rivven.cluster.metadata.topic_names import (
+    RESERVED_TOPICS,
+    TRANSACTION_TOPIC,
+    collision_key,
+    name_problem,
+)
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
@@ -319,6 +324,8 @@ def _alter_configs(
     if topic is None:
         raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     configs = altered_topic_configs(topic.configs, command, defaults, internal=topic.internal)
+    if topic.name == TRANSACTION_TOPIC and configs.get("flush.messages") != "1":
+        raise InvalidConfig(f"flush.messages of {TRANSACTION_TOPIC} is fixed")
     _check_keys(image, configs, topic.configs)
     if command.validate_only or configs == topic.configs:
         return (), None

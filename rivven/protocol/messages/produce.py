@@ -5,6 +5,8 @@ Declarations only; field names, order and version spans are Kafka's.
 
 from __future__ import annotations
 
+from uuid import UUID
+
 from rivven.protocol import schema as s
 from rivven.protocol.api import ApiKey
 from rivven.protocol.schema import Request, Response, Struct
@@ -16,7 +18,8 @@ class ProduceRequest(Request, api=ApiKey.PRODUCE):
         records: s.Records = s.records(nullable="")
 
     class TopicProduceData(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-12", entity="topicName")
+        topic_id: UUID = s.uuid("13+")
         partition_data: list[ProduceRequest.PartitionProduceData] = s.array("PartitionProduceData")
 
     transactional_id: str | None = s.string(nullable="", default=None, entity="transactionalId")
@@ -47,7 +50,8 @@ class ProduceResponse(Response, api=ApiKey.PRODUCE):
         current_leader: ProduceResponse.LeaderIdAndEpoch | None = s.struct("LeaderIdAndEpoch", "10+", tag=0)
 
     class TopicProduceResponse(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-12", entity="topicName")
+        topic_id: UUID = s.uuid("13+")
         partition_responses: list[ProduceResponse.PartitionProduceResponse] = s.array(
             "PartitionProduceResponse"
         )

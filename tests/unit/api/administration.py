@@ -203,7 +203,7 @@ class World:
         credential = credentials.CredentialHandlers(metadata, self.users, min_iterations=4096)
         topology = Topology(NODE, lambda: metadata.image, self.membership)
         cluster = cluster_admin.ClusterHandlers(topology, metadata.image.cluster_id, replicas, self.disk)
-        producer = producers.ProducerHandlers(metadata, replicas)
+        producer = producers.ProducerHandlers(metadata, replicas, None)
         pages = topic_partitions.TopicPartitionsHandler(topology, lambda: metadata.image, replicas)
         moves = placement.PlacementHandlers(metadata)
         voters = self.quorum = quorum.QuorumHandlers(metadata, self.membership)

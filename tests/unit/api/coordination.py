@@ -77,7 +77,7 @@ class Coordination:
         return self
 
     def _rows(self) -> list[Row]:
-        find = groups.FindCoordinatorHandler(Topology(NODE, MetadataImage))
+        find = groups.FindCoordinatorHandler(Topology(NODE, MetadataImage), None)
         member = groups.GroupHandlers(self.coordinator)
         admin = groups.GroupAdminHandlers(self.coordinator)
         offsets = group_offsets.GroupOffsetHandlers(self.coordinator, lambda topic: TOPICS.get(topic, 0))

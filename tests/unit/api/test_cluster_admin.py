@@ -153,16 +153,6 @@ async def test_every_producer_gets_its_own_id(world: World, version: int) -> Non
     assert {answer.producer_epoch for answer in answers} == {0}
 
 
-@pytest.mark.parametrize("version", [0, 5])
-async def test_a_transactional_producer_is_refused_for_good(world: World, version: int) -> None:
-    request = m.InitProducerIdRequest(transactional_id="tx", transaction_timeout_ms=1000)
-    answer = await world.call(ApiKey.INIT_PRODUCER_ID, version, request)
-    assert (answer.error_code, answer.producer_id) == (
-        ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-        -1,
-    )
-
-
 async def test_half_an_old_producer_id_is_refused(world: World) -> None:
     request = m.InitProducerIdRequest(transactional_id=None, producer_id=5)
     assert (await world.call(ApiKey.INIT_PRODUCER_ID, 3, request)).error_code == ErrorCode.INVALID_REQUEST

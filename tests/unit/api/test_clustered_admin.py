@@ -73,7 +73,7 @@ async def test_the_coordinator_leads_the_partition_of_the_group(node):
     await node.fence(2)
     request = m.FindCoordinatorRequest(coordinator_keys=["a", "b"])
     odd, even = (
-        await FindCoordinatorHandler(node.topology).find_coordinator(context(4), request)
+        await FindCoordinatorHandler(node.topology, None).find_coordinator(context(4), request)
     ).coordinators
     assert (odd.node_id, odd.host, even.error_code) == (3, "host3", E.COORDINATOR_NOT_AVAILABLE)
 

@@ -48,16 +48,6 @@ async def test_a_group_one_may_not_see(world: Coordination, version: int) -> Non
     assert (answer.error_code, answer.node_id) == (ErrorCode.GROUP_AUTHORIZATION_FAILED, -1)
 
 
-async def test_transactions_are_refused_with_the_code_every_client_gives_up_at(world: Coordination) -> None:
-    single = await world.call(1, m.FindCoordinatorRequest(key="tx", key_type=1))
-    assert single.error_code == ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    assert "transactions are not supported" in single.error_message
-    batched = await world.call(4, m.FindCoordinatorRequest(key_type=1, coordinator_keys=["tx"]), "bob")
-    (entry,) = batched.coordinators
-    assert entry.error_code == ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    assert "transactional.id" in entry.error_message
-
-
 async def test_other_key_types_are_invalid(world: Coordination) -> None:
     answer = await world.call(5, m.FindCoordinatorRequest(key_type=2, coordinator_keys=["x"]))
     assert answer.coordinators[0].error_code == ErrorCode.INVALID_REQUEST

@@ -160,7 +160,7 @@ async def test_a_bad_checksum_is_named_and_stops_the_load() -> None:
     store = MemoryStore()
     await PartitionJournal(store, SystemClock()).append([A])
     store.batches[0][-1] ^= 1
-    with pytest.raises(JournalCorrupt, match="^bad checksum at offset 0$"):
+    with pytest.raises(JournalCorrupt, match=r"^bad checksum at offset 0$"):
         await loaded(store)
 
 

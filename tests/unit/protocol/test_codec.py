@@ -41,7 +41,7 @@ def test_versions_outside_the_range_are_not_offered(key: ApiKey) -> None:
 
 
 def test_unknown_keys_are_not_offered() -> None:
-    for key in (-1, 4, 24, 68, 94, 32767):
+    for key in (-1, 4, 52, 68, 94, 32767):
         with pytest.raises(UnsupportedApi):
             codec.parse_request(key, 0, b"")
         with pytest.raises(UnsupportedApi):
@@ -49,7 +49,7 @@ def test_unknown_keys_are_not_offered() -> None:
 
 
 def test_the_deliberate_oddities_of_the_ranges() -> None:
-    assert API_RANGES[ApiKey.PRODUCE] == (0, 11)
+    assert API_RANGES[ApiKey.PRODUCE] == (0, 13)
     assert API_RANGES[ApiKey.JOIN_GROUP] == (0, 9)
     for version in (0, 1, 2):
         with pytest.raises(UnsupportedApi):

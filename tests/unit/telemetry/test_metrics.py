@@ -82,6 +82,8 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.recovery_cut(7)
     metrics.watch_compaction({name: partial(float, value) for value, name in enumerate(COMPACTION_TOTALS)})
     metrics.watch_memory(lambda: 1.0, lambda: 2.0)
+    metrics.watch_transactions(ids=lambda: 1, open=lambda: 2, oldest=lambda: 3)
+    metrics.transaction_ended(True)
     metrics.watch_replication(
         leaders=lambda: 1, under_replicated=lambda: 2, below_minimum=lambda: 3, lag=lambda: 4
     )
@@ -175,6 +177,11 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_replicated_bytes_total": {(): 0},
         "rivven_replica_renewals_total": {(): 0},
         "rivven_unclean_lost_records_total": {(): 0},
+        "rivven_transactional_ids": {(): 1},
+        "rivven_transactions_open": {(): 2},
+        "rivven_transaction_oldest_seconds": {(): 3},
+        "rivven_transactions_total": {("commit",): 1},
+        "rivven_transaction_marker_retries_total": {(): 0},
         "rivven_log_bytes": {(): 5},
         "rivven_unreadable_batches": {(): 17},
         "rivven_disk_free_bytes": {(): 6},

@@ -319,10 +319,26 @@ public final class InteropClient {
     }
 
     private Map<String, Object> transaction() throws Exception {
-        // Making the first producer loads the client's classes, which is not the broker's time.
-        try (KafkaProducer<byte[], byte[]> producer = producer(Map.of("transactional.id", text("id")))) {
-            return failure(() -> producer.initTransactions());
+        Map<String, String> id = Map.of("transactional.id", text("topic"), "max.block.ms", "40000");
+        try (var zombie = producer(id); var successor = producer(id); var consumer = consumer(text("topic"), Map.of())) {
+            zombie.initTransactions();
+            begin(zombie, "first");
+            var offset = new org.apache.kafka.clients.consumer.OffsetAndMetadata(7);
+            zombie.sendOffsetsToTransaction(Map.of(new TopicPartition(text("topic"), 0), offset), consumer.groupMetadata());
+            zombie.commitTransaction();
+            begin(zombie, "aborted");
+            zombie.abortTransaction();
+            begin(zombie, "zombie");
+            successor.initTransactions();
+            begin(successor, "second");
+            successor.commitTransaction();
+            return failure(zombie::commitTransaction);
         }
+    }
+
+    private void begin(KafkaProducer<byte[], byte[]> producer, String value) throws Exception {
+        producer.beginTransaction();
+        producer.send(new ProducerRecord<>(text("topic"), value.getBytes(StandardCharsets.UTF_8))).get();
     }
 
     private interface Action {

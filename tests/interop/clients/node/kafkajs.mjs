@@ -179,13 +179,20 @@ const fails = (connection, { topic }) =>
     await producer.send({ topic, acks: -1, messages: [{ value: 'x' }] })
   })
 
-const transaction = (connection, { id, topic }) =>
-  failure(async () => {
-    const producer = client(connection, 1).producer({ transactionalId: id, idempotent: true, maxInFlightRequests: 1 })
+async function transaction(connection, { topic }) {
+  const make = () => client(connection).producer({ transactionalId: topic, idempotent: true, maxInFlightRequests: 1 })
+  const begin = async (producer, value) => {
     await producer.connect()
-    const transaction = await producer.transaction()
-    await transaction.send({ topic, messages: [{ value: 'x' }] })
-    await transaction.commit()
-  })
+    const open = await producer.transaction()
+    await open.send({ topic, messages: [{ value }] })
+    return open
+  }
+  const producer = make()
+  await (await begin(producer, 'first')).commit()
+  await (await begin(producer, 'aborted')).abort()
+  const zombie = await begin(producer, 'zombie')
+  await (await begin(make(), 'second')).commit()
+  return failure(() => zombie.commit())
+}
 
 await main({ produce, consume, group, admin, steady, fails, transaction })

@@ -162,12 +162,19 @@ const fails = (connection, { topic }) =>
     await producer.send({ acks: -1, messages: [{ topic, value: 'x' }] })
   })
 
-const transaction = (connection, { id, topic }) =>
-  failure(async () => {
-    const producer = producerOf(connection, { transactionalId: id, idempotent: true }, 0)
-    const transaction = await producer.beginTransaction()
-    await transaction.send({ messages: [{ topic, value: 'x' }] })
-    await transaction.commit()
-  })
+async function transaction(connection, { topic }) {
+  const make = () => producerOf(connection, { transactionalId: topic, idempotent: true })
+  const begin = async (producer, value) => {
+    const open = await producer.beginTransaction()
+    await open.send({ messages: [{ topic, value }] })
+    return open
+  }
+  const producer = make()
+  await (await begin(producer, 'first')).commit()
+  await (await begin(producer, 'aborted')).abort()
+  const zombie = await begin(producer, 'zombie')
+  await (await begin(make(), 'second')).commit()
+  return failure(() => zombie.commit())
+}
 
 await main({ produce, consume, group, admin, steady, fails, transaction })

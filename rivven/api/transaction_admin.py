@@ -1,0 +1,157 @@
+"""For operators: WriteTxnMarkers (27), DescribeTransactions (65) and ListTransactions (66)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.listing import visible_names
+from rivven.api.rules import Filter, Require, Split
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.protocol import messages as m
+from rivven.records.control import Marker
+from rivven.shards.transactional import Producer, TransactionEnded
+from rivven.transactions.service import Transactions
+from rivven.transactions.state import (
+    DescribeTransaction,
+    State,
+    Transaction,
+    by_topic,
+)
+from rivven.types import Operation, ResourceType
+
+_Marked = m.WriteTxnMarkersResponse.WritableTxnMarkerResult
+_MarkedTopic = m.WriteTxnMarkersResponse.WritableTxnMarkerTopicResult
+_MarkedPartition = m.WriteTxnMarkersResponse.WritableTxnMarkerPartitionResult
+_Described = m.DescribeTransactionsResponse.TransactionState
+_Listed = m.ListTransactionsResponse.TransactionState
+
+_STATE_NAMES = frozenset({*State, "Dead", "PrepareEpochFence"})
+"""Filters may name the two states that Kafka passes through without storing them."""
+
+
+def _markers_failed(request: Any, _version: int, code: ErrorCode) -> Any:
+    response = m.WriteTxnMarkersResponse()
+    for marker in request.markers:
+        result = _Marked(producer_id=marker.producer_id)
+        response.markers.append(result)
+        for topic in marker.topics:
+            entries = [
+                _MarkedPartition(partition_index=index, error_code=code) for index in topic.partition_indexes
+            ]
+            result.topics.append(_MarkedTopic(name=topic.name, partitions=entries))
+    return response
+
+
+def _deny_describe(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
+    response.transaction_states.append(_Described(error_code=code, transactional_id=item))
+
+
+def list_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.ListTransactionsResponse(error_code=code)
+
+
+WRITE_TXN_MARKERS_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_markers_failed),)
+DESCRIBE_TRANSACTIONS_RULES = (Split(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, deny=_deny_describe),)
+LIST_TRANSACTIONS_RULES = (Filter(),)
+
+
+class TransactionAdminHandlers:
+    def __init__(self, transactions: Transactions, replicas: Replicas) -> None:
+        self._transactions = transactions
+        self._replicas = replicas
+
+    async def write_markers(self, _context: RequestContext, request: Any) -> Any:
+        """Abort a transaction that hangs in a partition. Only a coordinator may commit one."""
+        response, turn = m.WriteTxnMarkersResponse(), this_turn()
+        async for (marker,) in turn.slices(request.markers, 1):
+            result = _Marked(producer_id=marker.producer_id)
+            response.markers.append(result)
+            async for (topic,) in turn.slices(marker.topics, 1):
+                entries = [
+                    _MarkedPartition(
+                        partition_index=index, error_code=await self._abort(marker, topic.name, index)
+                    )
+                    async for (index,) in turn.slices(topic.partition_indexes, 1)
+                ]
+                result.topics.append(_MarkedTopic(name=topic.name, partitions=entries))
+        return response
+
+    async def _abort(self, marker: Any, topic: str, index: int) -> ErrorCode:
+        if marker.transaction_result:
+            return ErrorCode.INVALID_REQUEST
+        try:
+            partition = self._replicas.leader(topic, index)
+            known = partition.log.usable().producers.get(marker.producer_id)
+        except RivvenError as error:
+            return error.code
+        if known is None or not known.in_transaction:
+            return ErrorCode.NONE
+        if known.epoch != marker.producer_epoch:
+            return ErrorCode.INVALID_PRODUCER_EPOCH
+        # A coordinator epoch that is too high would fence the real coordinator for good.
+        epoch = min(marker.coordinator_epoch, max(known.transaction.coordinator_epoch, 0))
+        ended = TransactionEnded(Producer(marker.producer_id, known.epoch), Marker(False, epoch))
+        return await self._transactions.markers.write(ended, topic, index)
+
+    async def describe(self, context: RequestContext, request: Any) -> Any:
+        """Topics that the caller may not describe are left out."""
+        response, turn = m.DescribeTransactionsResponse(), this_turn()
+        for name in request.transactional_ids:
+            try:
+                known = await self._transactions.submit(DescribeTransaction(name))
+            except RivvenError as error:
+                _deny_describe(response, name, 0, error.code)
+            else:
+                response.transaction_states.append(await _described(context, known))
+            if turn.over():
+                await turn.next()
+        return response
+
+    async def list_transactions(self, context: RequestContext, request: Any) -> Any:
+        """Those of this coordinator that pass every filter, and whose ids the caller may describe."""
+        visible = partial(context.access.filter, Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID)
+        visible(())  # The gate expects a question even when there is nothing to list.
+        states, producers = set(request.state_filters), set(request.producer_id_filters)
+        response = m.ListTransactionsResponse(unknown_state_filters=list(states - _STATE_NAMES))
+        async for some in this_turn().slices(await self._transactions.list_transactions(), 100):
+            wanted = [
+                known
+                for known in some
+                if (not states or known.state in states)
+                and (not producers or known.producer.id in producers)
+                and (
+                    request.duration_filter < 0 or context.now_ms - known.started_ms > request.duration_filter
+                )
+            ]
+            names = visible(known.transactional_id for known in wanted)
+            response.transaction_states += [
+                _Listed(
+                    transactional_id=known.transactional_id,
+                    producer_id=known.producer.id,
+                    transaction_state=known.state.value,
+                )
+                for known in wanted
+                if known.transactional_id in names
+            ]
+        return response
+
+
+async def _described(context: RequestContext, known: Transaction) -> Any:
+    topics = by_topic(known.partitions)
+    visible = await visible_names(context.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
+    return _Described(
+        transactional_id=known.transactional_id,
+        transaction_state=known.state.value,
+        transaction_timeout_ms=known.timeout_ms,
+        transaction_start_time_ms=known.started_ms,
+        producer_id=known.producer.id,
+        producer_epoch=known.producer.epoch,
+        topics=[
+            m.DescribeTransactionsResponse.TopicData(topic=name, partitions=topics[name])
+            for name in sorted(visible)
+        ],
+    )

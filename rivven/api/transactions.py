@@ -1,0 +1,191 @@
+"""AddPartitionsToTxn (24), AddOffsetsToTxn (25), EndTxn (26) and TxnOffsetCommit (28)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.group_offsets import GroupOffsetHandlers
+from rivven.api.rules import Filter, Require, Split
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import CommitOffsets, OffsetToCommit
+from rivven.groups.service import GroupCoordinator
+from rivven.protocol import messages as m
+from rivven.shards.transactional import Producer
+from rivven.transactions.service import Transactions
+from rivven.transactions.state import (
+    AddPartitions,
+    EndTransaction,
+)
+from rivven.types import Operation, ResourceType
+
+_Added = m.AddPartitionsToTxnResponse.AddPartitionsToTxnPartitionResult
+_AddedTopic = m.AddPartitionsToTxnResponse.AddPartitionsToTxnTopicResult
+_Committed = m.TxnOffsetCommitResponse.TxnOffsetCommitResponsePartition
+_CommittedTopic = m.TxnOffsetCommitResponse.TxnOffsetCommitResponseTopic
+
+_OLDER_CODES = {
+    ErrorCode.PRODUCER_FENCED: ErrorCode.INVALID_PRODUCER_EPOCH,
+    ErrorCode.TRANSACTION_ABORTABLE: ErrorCode.INVALID_TXN_STATE,
+}
+
+_COORDINATOR_CODES = {
+    ErrorCode.NOT_LEADER_OR_FOLLOWER: ErrorCode.NOT_COORDINATOR,
+    ErrorCode.KAFKA_STORAGE_ERROR: ErrorCode.COORDINATOR_NOT_AVAILABLE,
+}
+"""The errors of a group's partition, as a client of its coordinator expects them."""
+
+
+def known_code(error: RivvenError, recent: bool) -> ErrorCode:
+    """The error's code, or the one that stood for it before the request's version was `recent` enough."""
+    return error.code if recent else _OLDER_CODES.get(error.code, error.code)
+
+
+def _add_failed(request: Any, _version: int, code: ErrorCode) -> Any:
+    response = m.AddPartitionsToTxnResponse()
+    for topic in request.v3_and_below_topics:
+        entries = [_Added(partition_index=index, partition_error_code=code) for index in topic.partitions]
+        response.results_by_topic_v3_and_below.append(
+            _AddedTopic(name=topic.name, results_by_partition=entries)
+        )
+    return response
+
+
+def _add_offsets_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.AddOffsetsToTxnResponse(error_code=code)
+
+
+def _end_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.EndTxnResponse(error_code=code)
+
+
+def _commit_failed(request: Any, version: int, code: ErrorCode) -> Any:
+    response = m.TxnOffsetCommitResponse()
+    for topic in request.topics:
+        _deny_commit(response, topic, version, code)
+    return response
+
+
+def _deny_commit(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
+    entries = [
+        _Committed(partition_index=asked.partition_index, error_code=code) for asked in item.partitions
+    ]
+    response.topics.append(_CommittedTopic(name=item.name, partitions=entries))
+
+
+_write_id = partial(Require, Operation.WRITE, ResourceType.TRANSACTIONAL_ID)
+_read_group = partial(Require, Operation.READ, ResourceType.GROUP)
+
+ADD_PARTITIONS_RULES = (_write_id(denied=_add_failed), Filter())
+ADD_OFFSETS_RULES = (_write_id(denied=_add_offsets_failed), _read_group(denied=_add_offsets_failed))
+END_TXN_RULES = (_write_id(denied=_end_failed),)
+TXN_OFFSET_COMMIT_RULES = (
+    _write_id(denied=_commit_failed),
+    _read_group(denied=_commit_failed),
+    Split(Operation.READ, ResourceType.TOPIC, deny=_deny_commit),
+)
+
+
+class TransactionHandlers:
+    """Version 5 of EndTxn and of TxnOffsetCommit follows the second protocol of transactions (KIP-890)."""
+
+    def __init__(
+        self,
+        transactions: Transactions,
+        groups: GroupCoordinator,
+        offsets: GroupOffsetHandlers,
+        replicas: Replicas,
+    ) -> None:
+        self._transactions = transactions
+        self._groups = groups
+        self._offsets = offsets
+        self._replicas = replicas
+
+    async def add_partitions(self, context: RequestContext, request: Any) -> Any:
+        """All partitions are added or none. Each needs Write on its topic."""
+        response, turn = m.AddPartitionsToTxnResponse(), this_turn()
+        partitions: set[tuple[str, int]] = set()
+        accepted: list[Any] = []
+        code = ErrorCode.NONE
+        for topic in request.v3_and_below_topics:
+            allowed = context.access.allowed(Operation.WRITE, ResourceType.TOPIC, topic.name)
+            result = _AddedTopic(name=topic.name)
+            response.results_by_topic_v3_and_below.append(result)
+            for index in topic.partitions:
+                entry = _Added(partition_index=index)
+                result.results_by_partition.append(entry)
+                if not allowed or self._replicas.is_internal(topic.name):
+                    entry.partition_error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                elif not self._transactions.exists(topic.name, index):
+                    entry.partition_error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                if entry.partition_error_code:
+                    code = ErrorCode.OPERATION_NOT_ATTEMPTED
+                else:
+                    partitions.add((topic.name, index))
+                    accepted.append(entry)
+                if turn.over():
+                    await turn.next()
+            if turn.over():
+                await turn.next()
+        if code is ErrorCode.NONE:
+            producer = Producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+            code = await self._add(context, request.v3_and_below_transactional_id, producer, partitions)
+        for entry in accepted:
+            entry.partition_error_code = code
+        return response
+
+    async def add_offsets(self, context: RequestContext, request: Any) -> Any:
+        partitions = {(GROUP_TOPIC, self._groups.shard_of(request.group_id))}
+        code = await self._add(context, request.transactional_id, _producer(request), partitions)
+        return m.AddOffsetsToTxnResponse(error_code=code)
+
+    async def _add(
+        self, context: RequestContext, name: str, producer: Producer, partitions: set[tuple[str, int]]
+    ) -> ErrorCode:
+        try:
+            await self._transactions.submit(AddPartitions(name, producer, frozenset(partitions)))
+        except RivvenError as error:
+            return known_code(error, context.api_version >= 2)
+        return ErrorCode.NONE
+
+    async def end_txn(self, context: RequestContext, request: Any) -> Any:
+        version = 2 if context.api_version >= 5 else 1
+        command = EndTransaction(request.transactional_id, _producer(request), request.committed, version)
+        try:
+            producer = await self._transactions.submit(command)
+        except RivvenError as error:
+            return m.EndTxnResponse(error_code=known_code(error, context.api_version >= 2))
+        return m.EndTxnResponse(producer_id=producer.id, producer_epoch=producer.epoch)
+
+    async def txn_offset_commit(self, context: RequestContext, request: Any) -> Any:
+        commit = partial(self._commit, context.api_version, request)
+        topics = await self._offsets.commit_each(request, commit, _Committed, _CommittedTopic)
+        return m.TxnOffsetCommitResponse(topics=topics)
+
+    async def _commit(
+        self, version: int, request: Any, offsets: list[OffsetToCommit]
+    ) -> tuple[ErrorCode, ...]:
+        producer = _producer(request)
+        command = CommitOffsets(
+            request.group_id,
+            tuple(offsets),
+            request.generation_id,
+            request.member_id,
+            request.group_instance_id,
+            producer=producer,
+        )
+        try:
+            partition = self._replicas.leader(GROUP_TOPIC, self._groups.shard_of(request.group_id))
+            await self._transactions.admit(request.transactional_id, producer, partition, add=version >= 5)
+            codes: tuple[ErrorCode, ...] = await self._groups.submit(command)
+        except RivvenError as error:
+            return (_COORDINATOR_CODES.get(error.code) or known_code(error, version >= 4),) * len(offsets)
+        return codes
+
+
+def _producer(request: Any) -> Producer:
+    return Producer(request.producer_id, request.producer_epoch)

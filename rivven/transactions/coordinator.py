@@ -1,0 +1,129 @@
+"""Drives the transaction machines of this node, and has markers written for every durable result."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.shards.journal import PartitionStore
+from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
+from rivven.telemetry import Metrics
+from rivven.transactions.machine import (
+    NeedsProducerId,
+    Refused,
+    StillEnding,
+    TransactionMachine,
+    TransactionSettings,
+)
+from rivven.transactions.markers import Markers
+from rivven.transactions.state import (
+    AddPartitions,
+    EndTransaction,
+    InitProducer,
+    ListTransactions,
+    MarkersWritten,
+    Transaction,
+)
+
+PATIENCE_SECONDS = 2.0
+"""How long a request waits for markers. That is faster than a client that pauses and asks again."""
+
+_Shard = Shard[TransactionMachine]
+
+
+class TransactionCoordinator(Coordinator[TransactionMachine]):
+    topic = TRANSACTION_TOPIC
+    contents = "transactions"
+    writers = (InitProducer, AddPartitions, EndTransaction)
+    refusals = (Refused,)
+
+    def __init__(
+        self,
+        count: int,
+        open_store: Callable[[int], PartitionStore] | None,
+        settings: TransactionSettings,
+        markers: Markers,
+        next_producer_id: Callable[[], Awaitable[int]],
+        clock: Clock,
+        tasks: Tasks,
+        metrics: Metrics,
+    ) -> None:
+        super().__init__(count, open_store, lambda: TransactionMachine(settings), clock, tasks)
+        self._markers = markers
+        self._next_producer_id = next_producer_id
+        self._metrics = metrics
+        self._ending: dict[str, asyncio.Event] = {}
+        """For each id whose markers are being written, what is set afterwards."""
+
+    async def submit(self, command: Any) -> Any:
+        """The reply of the machine of `command.transactional_id`. Raises RivvenError."""
+        try:
+            reply = await self._with_fresh_id(command)
+        except StillEnding:
+            await self._wait_ended(command.transactional_id)
+            reply = await self._with_fresh_id(command)
+        if isinstance(command, EndTransaction):
+            await self._wait_ended(command.transactional_id)
+        return reply
+
+    def epoch_of(self, transactional_id: str) -> int:
+        """The coordinator epoch, which rises with every fail-over. Raises NOT_COORDINATOR."""
+        return self._shard(self.shard_of(transactional_id)).store.leader_epoch
+
+    async def list_transactions(self) -> list[Transaction]:
+        return await self._gather(ListTransactions())
+
+    def machines(self) -> Iterator[TransactionMachine]:
+        """The durable state of each loaded shard."""
+        return (shard.runner.committed for shard in self._shards.values() if shard.loaded)
+
+    async def _with_fresh_id(self, command: Any) -> Any:
+        index = self.shard_of(command.transactional_id)
+        with suppress(NeedsProducerId):
+            return await self.submit_to(index, command)
+        try:
+            fresh_id = await self._next_producer_id()
+        except RivvenError as error:
+            raise CoordinatorLoading("no producer id can be reserved now") from error
+        return await self.submit_to(index, replace(command, fresh_id=fresh_id))
+
+    async def _wait_ended(self, transactional_id: str) -> None:
+        if ended := self._ending.get(transactional_id):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PATIENCE_SECONDS):
+                    await ended.wait()
+
+    async def _resume(self, shard: _Shard) -> None:
+        shard.runner.on_commit.append(partial(self._committed, shard))
+        self._committed(shard, tuple(shard.runner.committed.open.values()))
+
+    def _committed(self, shard: _Shard, events: tuple[Any, ...]) -> None:
+        for event in events:
+            if isinstance(event, Transaction) and event.ending and not shard.failed:
+                ended = self._ending[event.transactional_id] = asyncio.Event()
+                self._tasks.spawn(self._finish(shard, event, ended), "end a transaction")
+
+    async def _finish(self, shard: _Shard, transaction: Transaction, ended: asyncio.Event) -> None:
+        marker = transaction.marker(shard.store.leader_epoch)
+        await self._markers.deliver(marker, transaction.partitions, lambda: not shard.failed)
+        # The waiters run after the command below is decided, and can share its write.
+        ended.set()
+        if self._ending.get(transaction.transactional_id) is ended:
+            del self._ending[transaction.transactional_id]
+        while not shard.failed:
+            try:
+                await shard.runner.submit(MarkersWritten(transaction))
+            except RivvenError:
+                await asyncio.sleep(RELOAD_SECONDS)
+            else:
+                self._metrics.transaction_ended(transaction.commits)
+                return

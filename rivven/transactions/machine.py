@@ -1,0 +1,269 @@
+"""The machine of one partition of `__transaction_state`. Pure (see `machine.state_machine`).
+
+    Empty or Complete -> Ongoing -> PrepareCommit or PrepareAbort -> (markers) -> Complete
+
+A durable Prepare state is the result of the transaction, and nothing changes it afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.state_machine import JournalRecord, Outcome, Wake
+from rivven.machine.timers import Timers
+from rivven.shards.transactional import Producer
+from rivven.transactions import stored_records
+from rivven.transactions.state import (
+    FINAL_EPOCH,
+    NO_ID,
+    NOBODY,
+    AddPartitions,
+    DescribeTransaction,
+    EndTransaction,
+    IdExpired,
+    InitProducer,
+    ListTransactions,
+    MarkersWritten,
+    State,
+    Transaction,
+)
+
+IDS_MAX = 2_000_000
+"""Transactional ids in all partitions together. Flink uses a new one for every checkpoint of every task."""
+
+ID_BYTES_MAX = 1_024
+"""Every id stays in memory until it expires."""
+
+PARTITIONS_MAX = 20_000
+"""Partitions of one transaction. They are written as one record whenever some are added."""
+
+IDS_PER_WAKE = 100
+"""Deadlines that are handled in one turn of the event loop."""
+
+
+class TransactionSettings(Struct, frozen=True):
+    timeout_max_ms: int
+    expiration_ms: int
+    ids_max: int = IDS_MAX
+    """This partition's share of all ids."""
+
+
+class Refused(RivvenError):
+    """The machine's own answer, unlike a failure of its journal."""
+
+
+class StillEnding(Refused):
+    """The markers of the previous transaction are not all written. The command may be repeated."""
+
+    code = ErrorCode.CONCURRENT_TRANSACTIONS
+
+
+class NeedsProducerId(Refused):
+    """The command must be repeated with a `fresh_id`."""
+
+
+_Decided = tuple[Transaction | None, Any]
+"""The changed transaction, if any, and the reply."""
+
+
+class TransactionMachine:
+    def __init__(self, settings: TransactionSettings) -> None:
+        self._settings = settings
+        self.by_id: dict[str, Transaction] = {}
+        self.open: dict[str, Transaction] = {}
+        """Those that are ongoing or ending."""
+        self._timers = Timers()
+
+    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+        if isinstance(command, Wake):
+            return self._wake(now_ms)
+        changed, reply = self._decide(command, now_ms)
+        replies = () if ticket is None else ((ticket, reply),)
+        if changed is None:
+            return Outcome(replies=replies)
+        changed = replace(changed, updated_ms=now_ms)
+        return Outcome((changed,), (), replies, self._deadline(changed))
+
+    def apply(self, event: Transaction | IdExpired) -> None:
+        key = event.transactional_id
+        self.open.pop(key, None)
+        if isinstance(event, IdExpired):
+            self.by_id.pop(key, None)
+            self._timers.set(key, None)
+            return
+        self.by_id[key] = event
+        if event.state is State.ONGOING or event.ending:
+            self.open[key] = event
+        self._timers.set(key, self._deadline(event))
+
+    def snapshot(self) -> Iterable[Transaction]:
+        return list(self.by_id.values())
+
+    def encode(self, event: Transaction | IdExpired) -> JournalRecord:
+        return stored_records.encode(event)
+
+    def decode(self, record: JournalRecord) -> Transaction | IdExpired:
+        return stored_records.decode(record)
+
+    def _decide(self, command: Any, now_ms: int) -> _Decided:
+        if isinstance(command, ListTransactions):
+            return None, self.snapshot()
+        if isinstance(command, MarkersWritten):
+            ended = command.transaction
+            return (_completed(ended) if self.open.get(ended.transactional_id) == ended else None), None
+        if not command.transactional_id:
+            raise Refused("the transactional id is empty", ErrorCode.INVALID_REQUEST)
+        known = self.by_id.get(command.transactional_id)
+        if isinstance(command, InitProducer):
+            if not 0 < command.timeout_ms <= self._settings.timeout_max_ms:
+                raise Refused("the timeout is out of range", ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+            return self._create(command, now_ms) if known is None else _init(command, known)
+        if isinstance(command, DescribeTransaction):
+            if known is None:
+                raise Refused("there is no such transactional id", ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
+            return None, known
+        ids = () if known is None else (known.producer.id, known.former.id, known.next_id)
+        if known is None or command.producer.id < 0 or command.producer.id not in ids:
+            raise Refused(
+                "the transactional id has expired, or has another producer id",
+                ErrorCode.INVALID_PRODUCER_ID_MAPPING,
+            )
+        if isinstance(command, AddPartitions):
+            return _add(command, known, now_ms)
+        return (
+            _end_again(command, known) if command.producer == known.former else _end(command, known, now_ms)
+        )
+
+    def _create(self, command: InitProducer, now_ms: int) -> _Decided:
+        if len(command.transactional_id.encode()) > ID_BYTES_MAX:
+            raise Refused(f"a transactional id has at most {ID_BYTES_MAX} bytes", ErrorCode.INVALID_REQUEST)
+        if len(self.by_id) >= self._settings.ids_max:
+            raise Refused("there are too many transactional ids", ErrorCode.POLICY_VIOLATION)
+        producer = _fresh(command)
+        return Transaction(
+            command.transactional_id, producer, command.timeout_ms, now_ms, former=command.producer
+        ), producer
+
+    def _deadline(self, known: Transaction) -> int | None:
+        if known.state is State.ONGOING:
+            return known.started_ms + known.timeout_ms
+        return None if known.ending else known.updated_ms + self._settings.expiration_ms
+
+    def _wake(self, now_ms: int) -> Outcome:
+        due, again = self._timers.due(now_ms, IDS_PER_WAKE)
+        events = tuple(
+            replace(_fenced(known, known.producer), updated_ms=now_ms)
+            if (known := self.open.get(key))
+            else IdExpired(key)
+            for key in due
+        )
+        return Outcome(events, wake_at=again)
+
+
+def _init(command: InitProducer, known: Transaction) -> _Decided:
+    asker = command.producer
+    repeated = asker != NOBODY and asker == known.former
+    if asker != NOBODY and not repeated:
+        _check_owner(asker, known)
+    _check_ended(known)
+    if known.state is State.ONGOING:
+        return _fenced(known, asker), StillEnding()
+    producer = known.producer if repeated else _raised(known.producer)
+    if producer.epoch >= FINAL_EPOCH:
+        producer = _fresh(command)
+    return Transaction(known.transactional_id, producer, command.timeout_ms, 0, former=asker), producer
+
+
+def _add(command: AddPartitions, known: Transaction, now_ms: int) -> _Decided:
+    _check_owner(command.producer, known)
+    _check_ended(known)
+    missing = command.partitions - known.partitions
+    if command.verify_only or not missing:
+        return None, missing
+    if len(known.partitions) + len(missing) > PARTITIONS_MAX:
+        raise Refused(f"a transaction has at most {PARTITIONS_MAX} partitions", ErrorCode.POLICY_VIOLATION)
+    if known.state is not State.ONGOING:
+        known = replace(known, state=State.ONGOING, started_ms=now_ms, former=NOBODY, version=1)
+    return replace(known, partitions=known.partitions | missing), frozenset()
+
+
+def _end(command: EndTransaction, known: Transaction, now_ms: int) -> _Decided:
+    _check_owner(command.producer, known)
+    state = State.PREPARE_COMMIT if command.commit else State.PREPARE_ABORT
+    if command.version < 2:
+        if known.state is State.ONGOING:
+            return replace(known, state=state), known.owner
+        if known.state is State.EMPTY or known.commits != command.commit:
+            raise _wrong_state(known)
+        return None, known.owner
+    _check_ended(known)
+    if known.state is not State.ONGOING:
+        # A producer cannot know whether a failed Produce has begun a transaction, so it may always abort.
+        if command.commit:
+            raise _wrong_state(known)
+        known = replace(known, started_ms=now_ms)
+    ending = replace(_fenced(known, command.producer), state=state)
+    if ending.producer.epoch == FINAL_EPOCH:
+        ending = replace(ending, next_id=_fresh(command).id)
+    return ending, ending.owner
+
+
+def _end_again(command: EndTransaction, known: Transaction) -> _Decided:
+    """The producer has missed the answer that raised its epoch, or its transaction has timed out."""
+    if known.commits:
+        if not command.commit:
+            raise _wrong_state(known)
+    elif command.commit or command.version < 2 or known.state is State.EMPTY:
+        raise _zombie()
+    if known.owner.epoch < FINAL_EPOCH:
+        return None, known.owner
+    _check_ended(known)
+    producer = _fresh(command)
+    return replace(known, producer=producer), producer
+
+
+def _fenced(known: Transaction, former: Producer) -> Transaction:
+    """Abort with a higher epoch, so that every partition refuses late batches once it has the marker."""
+    return replace(
+        known, state=State.PREPARE_ABORT, producer=_raised(known.producer), former=former, version=2
+    )
+
+
+def _completed(known: Transaction) -> Transaction:
+    state = State.COMPLETE_COMMIT if known.commits else State.COMPLETE_ABORT
+    return replace(known, state=state, partitions=frozenset(), producer=known.owner, next_id=NO_ID)
+
+
+def _raised(producer: Producer) -> Producer:
+    return Producer(producer.id, producer.epoch + 1)
+
+
+def _fresh(command: InitProducer | EndTransaction) -> Producer:
+    if command.fresh_id == NO_ID:
+        raise NeedsProducerId
+    return Producer(command.fresh_id, 0)
+
+
+def _check_owner(producer: Producer, known: Transaction) -> None:
+    if producer != known.owner or producer.epoch == FINAL_EPOCH:
+        raise _zombie()
+
+
+def _check_ended(known: Transaction) -> None:
+    if known.ending:
+        raise StillEnding("the previous transaction is still ending")
+
+
+def _zombie() -> RivvenError:
+    return Refused(
+        "a newer producer has this transactional id, or the transaction timed out", ErrorCode.PRODUCER_FENCED
+    )
+
+
+def _wrong_state(known: Transaction) -> RivvenError:
+    return Refused(f"the transaction is in the state {known.state}", ErrorCode.INVALID_TXN_STATE)

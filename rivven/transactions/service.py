@@ -1,0 +1,242 @@
+"""Transactions as the handlers see them: the coordinator, and the check before a partition is written.
+
+`__transaction_state` is created when the first client asks for a coordinator, so a broker that serves no
+transaction pays nothing for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from rivven.clock import Clock
+from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.metadata.nodes import TRANSACTIONS_LEVEL
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode, RivvenError
+from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
+from rivven.shards.sharding import shard_of
+from rivven.shards.transactional import Producer
+from rivven.telemetry import Metrics
+from rivven.transactions.coordinator import TransactionCoordinator
+from rivven.transactions.machine import IDS_MAX, TransactionMachine, TransactionSettings
+from rivven.transactions.markers import Markers
+from rivven.transactions.state import AddPartitions, Partitions, Transaction
+
+TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600", "flush.messages": "1"}
+"""A result must be on the disk before its first marker is written, whatever other topics do."""
+
+VERIFY_SECONDS = 5.0
+
+_FINAL = {
+    ErrorCode.PRODUCER_FENCED: ErrorCode.INVALID_PRODUCER_EPOCH,
+    ErrorCode.INVALID_PRODUCER_ID_MAPPING: ErrorCode.INVALID_PRODUCER_ID_MAPPING,
+    ErrorCode.INVALID_REQUEST: ErrorCode.INVALID_REQUEST,
+    ErrorCode.POLICY_VIOLATION: ErrorCode.POLICY_VIOLATION,
+}
+"""The coordinator's answers that a repetition does not change, as a partition reports them."""
+
+
+class _Verdict(Struct, frozen=True):
+    missing: Partitions
+    coordinator_epoch: int
+
+
+_Question = tuple[str, Producer, bool]
+
+
+class Transactions:
+    """Belongs to the event loop. A single node has no `links`."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        replicas: Replicas,
+        markers: Markers,
+        links: Links | None,
+        clock: Clock,
+        tasks: Tasks,
+        metrics: Metrics,
+    ) -> None:
+        self.markers = markers
+        self._metadata = metadata
+        self._replicas = replicas
+        self._links = links
+        self._clock = clock
+        self._tasks = tasks
+        self._metrics = metrics
+        self._coordinator: TransactionCoordinator | None = None
+        self._opening: asyncio.Task[RivvenError | None] | None = None
+        self._questions: dict[_Question, tuple[set[tuple[str, int]], asyncio.Task[Any]]] = {}
+        """The partitions of one request share a question to the coordinator."""
+
+    # -- life ------------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Take up the transactions that were open, without waiting for a client."""
+        self._metrics.watch_transactions(
+            ids=lambda: sum(len(machine.by_id) for machine in self._machines()),
+            open=lambda: sum(len(machine.open) for machine in self._machines()),
+            oldest=self._oldest_seconds,
+        )
+        if self._links is not None:
+            self._links.serve(Call.VERIFY, self._serve)
+            self._replicas.on_role.append(self._role_changed)
+        if self.in_use:
+            self._opening = self._tasks.spawn(self._open(), "open the transaction coordinator")
+
+    async def close(self) -> None:
+        if self._coordinator is not None:
+            await self._coordinator.close()
+
+    @property
+    def in_use(self) -> bool:
+        return TRANSACTION_TOPIC in self._metadata.image.topics
+
+    async def coordinator(self) -> TransactionCoordinator:
+        """This node's coordinator. The first call creates the topic. Raises RivvenError."""
+        if self._coordinator is None:
+            if self._links is not None and self._metadata.image.nodes.level < TRANSACTIONS_LEVEL:
+                # Only this code makes Java, librdkafka and aiokafka all give up at once.
+                raise RivvenError(
+                    "transactions need a higher level of the cluster: run `rivven cluster upgrade`",
+                    ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                )
+            if self._opening is None or self._opening.done():
+                self._opening = self._tasks.spawn(self._open(), "open the transaction coordinator")
+            if error := await asyncio.shield(self._opening):
+                raise CoordinatorUnavailable(f"{TRANSACTION_TOPIC} is not available: {error.message}")
+        return self._started()
+
+    async def submit(self, command: Any) -> Any:
+        return await (await self.coordinator()).submit(command)
+
+    async def list_transactions(self) -> list[Transaction]:
+        return await (await self.coordinator()).list_transactions() if self.in_use else []
+
+    def exists(self, name: str, index: int) -> bool:
+        topic = self._metadata.image.topics.get(name)
+        return topic is not None and 0 <= index < topic.partitions
+
+    async def _open(self) -> RivvenError | None:
+        count = self._setting("transaction.state.log.num.partitions")
+        try:
+            topic = await self._metadata.create_internal_topic(TRANSACTION_TOPIC, count, TOPIC_CONFIGS)
+            await self._replicas.ensure(topic)
+            self._started()
+        except RivvenError as error:
+            return error
+        return None
+
+    def _started(self) -> TransactionCoordinator:
+        if self._coordinator is None:
+            topic = self._metadata.image.topics[TRANSACTION_TOPIC]
+            settings = TransactionSettings(
+                self._setting("transaction.max.timeout.ms"),
+                self._setting("transactional.id.expiration.ms"),
+                IDS_MAX // topic.partitions,
+            )
+            self._coordinator = TransactionCoordinator(
+                topic.partitions,
+                None if topic.rows else partial(self._replicas.leader, TRANSACTION_TOPIC),
+                settings,
+                self.markers,
+                self._metadata.next_producer_id,
+                self._clock,
+                self._tasks,
+                self._metrics,
+            )
+            self._coordinator.start()
+            for partition in self._replicas.partitions_of(TRANSACTION_TOPIC) if topic.rows else ():
+                self._coordinator.follow_role(partition)
+        return self._coordinator
+
+    def _role_changed(self, partition: Partition) -> None:
+        if partition.topic_name == TRANSACTION_TOPIC:
+            self._started().follow_role(partition)
+
+    def _setting(self, name: str) -> int:
+        value = self._metadata.static_broker_values[name]
+        assert isinstance(value, int)
+        return value
+
+    def _machines(self) -> list[TransactionMachine]:
+        return [] if self._coordinator is None else list(self._coordinator.machines())
+
+    def _oldest_seconds(self) -> float:
+        now_ms = self._clock.now_ms()
+        starts = (each.started_ms for machine in self._machines() for each in machine.open.values())
+        return (now_ms - min(starts, default=now_ms)) / 1000
+
+    # -- before a partition is written -----------------------------------------------------------------------
+
+    async def admit(
+        self, transactional_id: str, producer: Producer, partition: Partition, *, add: bool
+    ) -> None:
+        """Make sure that a marker will follow a batch (KIP-890). The caller appends it without awaiting.
+
+        Raises TRANSACTION_ABORTABLE if the partition is not in the transaction, `CoordinatorLoading` if the
+        producer should try again, and other RivvenErrors.
+        """
+        key = partition.topic_name, partition.index
+        for _ in range(2):  # The marker of the previous transaction may arrive during the first try.
+            partition.check_online()
+            if partition.has_open_transaction(*producer):
+                return
+            guard = partition.transaction_guard()
+            verdict = await self._ask_soon((transactional_id, producer, not add), key)
+            if isinstance(verdict, RivvenError):
+                if verdict.code in _FINAL:
+                    raise RivvenError(verdict.message, _FINAL[verdict.code])
+                raise CoordinatorLoading(f"the transaction cannot be verified now: {verdict.code.name}")
+            if key in verdict.missing:
+                raise RivvenError("the partition is not in the transaction", ErrorCode.TRANSACTION_ABORTABLE)
+            partition.check_online()
+            known = partition.log.usable().producers.get(producer.id)
+            if known and known.transaction.coordinator_epoch > verdict.coordinator_epoch:
+                break  # That coordinator has been replaced, and does not know it yet.
+            if partition.guard_holds(guard, producer.id):
+                return
+        raise CoordinatorLoading("the transaction has changed while it was verified")
+
+    def _ask_soon(self, question: _Question, key: tuple[str, int]) -> asyncio.Future[_Verdict | RivvenError]:
+        if question not in self._questions:
+            self._questions[question] = set(), self._tasks.spawn(self._ask(question), "verify a transaction")
+        partitions, task = self._questions[question]
+        partitions.add(key)
+        return asyncio.shield(task)
+
+    async def _ask(self, question: _Question) -> _Verdict | RivvenError:
+        name, producer, verify_only = question
+        command = AddPartitions(name, producer, frozenset(self._questions.pop(question)[0]), verify_only)
+        topic = self._metadata.image.topics.get(TRANSACTION_TOPIC)
+        try:
+            if self._links is None:
+                return await self._judge(command)
+            leader = -1 if topic is None else topic.rows[shard_of(name, topic.partitions)].leader
+            if leader < 0:
+                raise CoordinatorUnavailable
+            if leader == self._metadata.node_id:
+                return await self._judge(command)
+            answer = await self._links.call(leader, Call.VERIFY, [msgpack.encode(command)], VERIFY_SECONDS)
+            return decoded(answer, _Verdict)
+        except RivvenError as error:
+            return error
+
+    async def _serve(self, _peer: Peer, body: memoryview) -> Buffers:
+        return [msgpack.encode(await self._judge(decoded(body, AddPartitions)))]
+
+    async def _judge(self, command: AddPartitions) -> _Verdict:
+        # A partition that this node has not heard of would be taken for a deleted one, and get no marker.
+        if not all(self.exists(*key) for key in command.partitions):
+            raise CoordinatorLoading
+        coordinator = await self.coordinator()
+        epoch = coordinator.epoch_of(command.transactional_id)
+        return _Verdict(await coordinator.submit(command), epoch)

@@ -1,0 +1,70 @@
+"""Transactions as records of `__transaction_state`, in Kafka's layout: key 0 and value 1. Pure."""
+
+from __future__ import annotations
+
+from rivven.machine.state_machine import JournalRecord
+from rivven.protocol import messages as m
+from rivven.protocol.codec import parse_data, write_data
+from rivven.protocol.exceptions import ProtocolError
+from rivven.shards.transactional import Producer
+from rivven.transactions.state import IdExpired, State, Transaction, by_topic
+
+_STATES = tuple(State)
+
+
+def encode(event: Transaction | IdExpired) -> JournalRecord:
+    key = _with_version(0, m.TransactionLogKey(transactional_id=event.transactional_id))
+    if isinstance(event, IdExpired):
+        return JournalRecord(key, None)
+    topics = [
+        m.TransactionLogValue.PartitionsSchema(topic=topic, partition_ids=indexes)
+        for topic, indexes in by_topic(event.partitions).items()
+    ]
+    value = m.TransactionLogValue(
+        producer_id=event.producer.id,
+        producer_epoch=event.producer.epoch,
+        transaction_timeout_ms=event.timeout_ms,
+        transaction_status=_STATES.index(event.state),
+        transaction_partitions=None if event.state is State.EMPTY else topics,
+        transaction_last_update_timestamp_ms=event.updated_ms,
+        transaction_start_timestamp_ms=event.started_ms,
+        previous_producer_id=event.former.id,
+        previous_producer_epoch=event.former.epoch,
+        next_producer_id=event.next_id,
+        client_transaction_version=event.version,
+    )
+    return JournalRecord(key, _with_version(1, value))
+
+
+def decode(record: JournalRecord) -> Transaction | IdExpired:
+    """Raises ValueError if the record is unreadable."""
+    key, data = record.key or b"", record.value
+    try:
+        name = parse_data("TransactionLogKey", int.from_bytes(key[:2]), key, 2).transactional_id
+        if data is None:
+            return IdExpired(name)
+        value = parse_data("TransactionLogValue", int.from_bytes(data[:2]), data, 2)
+    except ProtocolError as error:
+        raise ValueError(f"a record of __transaction_state does not parse: {error}") from error
+    if not 0 <= value.transaction_status < len(_STATES):
+        raise ValueError(f"a transaction has the unknown state {value.transaction_status}")
+    return Transaction(
+        name,
+        Producer(value.producer_id, value.producer_epoch),
+        value.transaction_timeout_ms,
+        value.transaction_last_update_timestamp_ms,
+        _STATES[value.transaction_status],
+        frozenset(
+            (topic.topic, index)
+            for topic in value.transaction_partitions or ()
+            for index in topic.partition_ids
+        ),
+        value.transaction_start_timestamp_ms,
+        Producer(value.previous_producer_id, value.previous_producer_epoch),
+        value.next_producer_id,
+        value.client_transaction_version,
+    )
+
+
+def _with_version(version: int, data: m.Data) -> bytes:
+    return version.to_bytes(2) + write_data(type(data).__name__, version, data)

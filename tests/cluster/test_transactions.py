@@ -1,0 +1,120 @@
+"""Transactions whose coordinator and partitions are on different nodes, and outlive each of them."""
+
+import copy
+
+import pytest
+from confluent_kafka import Producer
+
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from tests.cluster.served import coordinator, in_racks
+from tests.conformance.client import fresh
+from tests.conformance.transactional import (
+    Transactional,
+    committed_values,
+    settled,
+    stable_offset,
+    until,
+    worst,
+)
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.start()
+    shared.wait_whole()
+    return shared
+
+
+def coordinator_of(cluster, name):
+    with cluster.client() as client:
+        return until(lambda: (node := Transactional(client, name).coordinator()) in cluster.running and node)
+
+
+def values(cluster, topic):
+    with cluster.client(cluster.leader(topic)) as client:
+        return committed_values(client, topic)
+
+
+def test_the_next_coordinator_writes_the_markers_that_are_missing(cluster):
+    name = fresh()
+    own = coordinator_of(cluster, name)
+    away, third = {1, 2, 3} - {own}
+    late, early = (cluster.create_topic(replicas=[(node,)]) for node in (away, third))
+    with cluster.client(own) as client:
+        producer = Transactional(client, name, 2)
+        assert producer.init() == 0
+        for topic, node in ((late, away), (early, third)):
+            with cluster.client(node) as leader:
+                assert producer.produce(topic, b"not added", 11, leader) == E.TRANSACTION_ABORTABLE
+                assert producer.send(topic, b"a", leader) == 0
+        with cluster.client(coordinator(cluster, name)) as leader:
+            assert producer.send_offset(name, late, 7, leader) == 0
+        assert cluster[away].stop() == 0
+        assert copy.copy(producer).end() == 0
+        cluster.until(lambda: values(cluster, early) == [b"a"], "the first marker")
+        assert producer.described().transaction_state == "PrepareCommit"
+    cluster[own].kill()
+    cluster.start(away)
+    cluster.until(lambda: values(cluster, late) == [b"a"], "the second marker")
+    with cluster.client(coordinator_of(cluster, name)) as producer.client:
+        assert (producer.end(), producer.epoch) == (0, 1)
+        producer.wait_for("CompleteCommit")
+    with cluster.client(coordinator(cluster, name)) as client:
+        assert stable_offset(client, name, late) == 7
+
+
+@pytest.mark.nightly
+def test_a_stock_producer_commits_after_its_coordinator_and_leader_is_killed(cluster):
+    name = fresh()
+    own = coordinator_of(cluster, name)
+    topic = cluster.create_topic(replicas=[(own, *{1, 2, 3} - {own})])
+    producer = Producer(
+        cluster.connection().librdkafka(transactional_id=name, transaction_timeout_ms=300_000)
+    )
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce(topic, b"before")
+    assert producer.flush(60) == 0
+    cluster[own].kill()
+    producer.produce(topic, b"after")
+    producer.commit_transaction(120)
+    cluster.until(lambda: values(cluster, topic) == [b"before", b"after"], "the commit")
+
+
+def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_path):
+    cluster = ShippedCluster(tmp_path, 1)
+    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 1)\n")
+    with cluster:
+        cluster[1].program = RIVVEN
+        cluster[1].restart()
+        with cluster.client(1) as client:
+
+            def features():
+                request = m.ApiVersionsRequest(client_software_name="a", client_software_version="1")
+                return {
+                    each.name: each.max_version_level
+                    for each in settled(client, 4, request).finalized_features
+                }
+
+            assert "transaction.version" not in features()
+            assert (
+                "cluster upgrade"
+                in settled(client, 3, m.FindCoordinatorRequest(key="x", key_type=1)).error_message
+            )
+            assert Transactional(client).init() == E.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            update = m.UpdateFeaturesRequest.FeatureUpdateKey(
+                feature="rivven.cluster.version", max_version_level=2
+            )
+            assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
+            assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)

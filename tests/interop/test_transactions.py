@@ -1,0 +1,166 @@
+"""Stock transactional producers over SASL_SSL, with encryption on.
+
+Each commits "first", aborts "aborted", and leaves "zombie" open. Then a successor commits "second", and the
+zombie must fail to commit. The topic's name is also the transactional id and the group.
+"""
+
+import aiokafka
+import confluent_kafka as confluent
+import kafka
+import pytest
+
+from tests.conformance.client import Client
+from tests.conformance.encrypted import encryption
+from tests.conformance.transactional import Transactional, committed_values, stable_offset
+from tests.shipped.broker import ShippedBroker
+
+
+@pytest.fixture(scope="module")
+def encrypted(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("broker"), extra={"storage": encryption()}) as broker:
+        yield broker
+    assert "Traceback" not in broker.logged(), broker.tail()
+
+
+@pytest.fixture
+def login(encrypted):
+    return encrypted.connection()
+
+
+@pytest.fixture
+def wire(login):
+    with Client(login) as client:
+        yield client
+
+
+@pytest.fixture
+def topic(wire):
+    return wire.create_topic()
+
+
+def outcome(wire, topic):
+    Transactional(wire, topic).wait_for("CompleteCommit")
+    return b" ".join(committed_values(wire, topic)), stable_offset(wire, topic, topic)
+
+
+def test_confluent_kafka(login, wire, topic):
+    def begin(producer, value):
+        producer.begin_transaction()
+        producer.produce(topic, value)
+        assert producer.flush(60) == 0
+
+    zombie, successor = (confluent.Producer(login.librdkafka(transactional_id=topic)) for _ in range(2))
+    consumer = confluent.Consumer(login.librdkafka(group_id=topic))
+    zombie.init_transactions(60)
+    begin(zombie, "first")
+    zombie.send_offsets_to_transaction(
+        [confluent.TopicPartition(topic, 0, 7)], consumer.consumer_group_metadata(), 60
+    )
+    zombie.commit_transaction(60)
+    begin(zombie, "aborted")
+    zombie.abort_transaction(60)
+    begin(zombie, "zombie")
+    successor.init_transactions(60)
+    begin(successor, "second")
+    successor.commit_transaction(60)
+    consumer.close()
+    with pytest.raises(confluent.KafkaException, match="_FENCED"):
+        zombie.commit_transaction(60)
+    assert outcome(wire, topic) == (b"first second", 7)
+
+
+async def test_aiokafka(login, wire, topic):
+    async def begin(producer, value):
+        await producer.begin_transaction()
+        await producer.send_and_wait(topic, value)
+
+    zombie, successor = (
+        aiokafka.AIOKafkaProducer(**login.aiokafka(), transactional_id=topic) for _ in range(2)
+    )
+    async with zombie:
+        await begin(zombie, b"first")
+        await zombie.send_offsets_to_transaction({aiokafka.TopicPartition(topic, 0): 7}, topic)
+        await zombie.commit_transaction()
+        await begin(zombie, b"aborted")
+        await zombie.abort_transaction()
+        await begin(zombie, b"zombie")
+        async with successor:
+            await begin(successor, b"second")
+            await successor.commit_transaction()
+        with pytest.raises(aiokafka.errors.ProducerFenced):
+            await zombie.commit_transaction()
+    assert outcome(wire, topic) == (b"first second", 7)
+
+
+def test_kafka_python(login, wire, topic):
+    def begin(producer, value):
+        producer.begin_transaction()
+        producer.send(topic, value).get(60)
+
+    zombie, successor = (
+        kafka.KafkaProducer(**login.kafka_python(), transactional_id=topic) for _ in range(2)
+    )
+    zombie.init_transactions()
+    begin(zombie, b"first")
+    zombie.commit_transaction()
+    begin(zombie, b"aborted")
+    zombie.abort_transaction()
+    begin(zombie, b"zombie")
+    successor.init_transactions()
+    begin(successor, b"second")
+    successor.commit_transaction()
+    successor.close()
+    with pytest.raises(kafka.errors.ProducerFencedError):
+        zombie.commit_transaction()
+    zombie.close(timeout=5)
+    assert outcome(wire, topic) == (b"first second", -1)
+
+
+@pytest.mark.slow
+def test_java_uses_the_second_protocol(java, login, wire, topic, tmp_path):
+    result = java.run("transaction", login, tmp_path / "client.properties", topic=topic)
+    assert result["error"].startswith("ProducerFencedException")
+    assert outcome(wire, topic) == (b"first second", 7)
+    assert Transactional(wire, topic).described().producer_epoch == 5  # It would be 2 in the first protocol.
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("client", "error"), [("kafkajs", "INVALID_PRODUCER_EPOCH"), ("platformatic", "PRODUCER_FENCED")]
+)
+def test_node(node, login, wire, topic, client, error):
+    assert error in node.run(client, "transaction", login, topic=topic)["error"]
+    assert outcome(wire, topic) == (b"first second", -1)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+def test_kafkas_transactions_tool(java, login, wire, topic, tmp_path):
+    def tool(main, words):
+        where = [
+            "--bootstrap-server",
+            login.bootstrap,
+            "--command-config",
+            str(login.java_file(tmp_path / "p")),
+        ]
+        done = java.tool(f"org.apache.kafka.tools.{main}", *where, *words.split())
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    producer, partition = Transactional(wire), f"--topic {topic} --partition 0"
+    assert producer.init() == producer.send(topic, b"open") == 0
+    wire.produced(topic, b"behind")
+    assert producer.name in tool("TransactionsCommand", "list")
+    assert f"{topic}-0" in tool("TransactionsCommand", f"describe --transactional-id {producer.name}")
+    assert topic not in tool("TransactionsCommand", f"find-hanging {partition} --max-transaction-timeout 0")
+    tool("TransactionsCommand", f"abort {partition} --start-offset 0")
+    assert committed_values(wire, topic) == [b"behind"]
+    tool("TransactionsCommand", f"forceTerminateTransaction --transactionalId {producer.name}")
+    assert producer.described().transaction_state == "Empty"
+    formatter = "org.apache.kafka.tools.consumer.TransactionLogMessageFormatter"
+    count = sum(wire.fetch("__transaction_state", 0, partition=index).high_watermark for index in range(4))
+    stored = tool(
+        "consumer.ConsoleConsumer",
+        f"--topic __transaction_state --from-beginning --max-messages {count} --formatter {formatter}",
+    )
+    assert f'"transactionPartitions":[{{"topic":"{topic}","partitionIds":[0]}}]' in stored
