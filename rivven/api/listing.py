@@ -1,16 +1,29 @@
-"""Filters a long list of names to those that the caller may see, pausing for other requests."""
+"""Filters a long list of names by the caller's rights or by its pattern, pausing for other requests."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.access import Access
 from rivven.types import Operation, ResourceType
 
 NAMES_AT_ONCE: Final = 100
 """Names about which the authorizers are asked in one go."""
+
+PATTERN_CHARACTERS_MAX: Final = 4_096
+
+PATTERN_STEPS_MAX: Final = 5_000
+"""The size of a compiled pattern. Matching takes at most this many steps for each byte of a name."""
+
+MATCH_STEPS_MAX: Final = 256 * PATTERN_STEPS_MAX
+"""The work for one name, which cannot pause: 20 ms at worst. No topic's name is long enough to exceed it."""
+
+_UNICODE_CLASS_STEPS: Final = 500
+_PATTERN_MEMORY: Final = 256 << 10
 
 
 async def visible_names(
@@ -24,3 +37,43 @@ async def visible_names(
             await turn.next()
         found |= access.filter(operation, resource_type, left[start : start + NAMES_AT_ONCE])
     return found
+
+
+async def matching_names(pattern: str, names: Iterable[str]) -> list[str]:
+    """The names that a pattern in RE2's syntax matches as a whole. Raises INVALID_REGULAR_EXPRESSION."""
+    turn, left, found = this_turn(), list(names), []
+    compiled = _compile(pattern)
+    bytes_max = MATCH_STEPS_MAX // compiled.programsize
+    for name in left:
+        if turn.over():
+            await turn.next()
+        text = name.encode()
+        if len(text) > bytes_max:
+            raise _invalid("it is too complex for the longest name")
+        if compiled.fullmatch(text):
+            found.append(name)
+    return found
+
+
+def _compile(pattern: str) -> Any:
+    import re2
+
+    if len(pattern) > PATTERN_CHARACTERS_MAX:
+        raise _invalid(f"it is longer than {PATTERN_CHARACTERS_MAX} characters")
+    # RE2 expands repetitions and Unicode classes before it checks its own limit, which can take 200 ms.
+    repeated = sum(map(int, re.findall(r"\{(?:[0-9]+,)?([0-9]+),?\}", pattern)))
+    if repeated + _UNICODE_CLASS_STEPS * pattern.lower().count(r"\p") > PATTERN_STEPS_MAX:
+        raise _invalid("it is too complex")
+    options = re2.Options()
+    options.max_mem, options.never_capture, options.log_errors = _PATTERN_MEMORY, True, False
+    try:
+        compiled = re2.compile(pattern.encode(), options)
+    except re2.error as error:
+        raise _invalid(error.args[0].decode(errors="replace")) from None
+    if compiled.programsize > PATTERN_STEPS_MAX:
+        raise _invalid("it is too complex")
+    return compiled
+
+
+def _invalid(reason: str) -> RivvenError:
+    return RivvenError(f"the pattern is not valid: {reason}", ErrorCode.INVALID_REGULAR_EXPRESSION)

@@ -1,7 +1,10 @@
 """Listing many names asks about all of them and gives the loop back in between."""
 
-from rivven.api.listing import NAMES_AT_ONCE, visible_names
+import pytest
+
+from rivven.api.listing import NAMES_AT_ONCE, matching_names, visible_names
 from rivven.core.turns import Scheduler
+from rivven.errors import ErrorCode, RivvenError
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
 from tests.unit.api.requests import context
@@ -22,3 +25,20 @@ async def test_nobody_sees_nothing_and_an_empty_list_counts_as_asked() -> None:
     access.used = False
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, []) == set()
     assert access.used
+
+
+async def test_a_pattern_matches_whole_names_without_backtracking() -> None:
+    names = ["orders", "orders-eu", "old-orders", "a" * 30_000, "a" * 30_000 + "b"]
+    assert await matching_names(r"(?i)ORDERS(-\pL{2})?", names[:3]) == names[:2]
+    assert await matching_names("(a+)+b", names) == names[-1:]
+    assert await matching_names(r"[^\x00-\x{10ffff}]", names) == []
+    assert await matching_names("x" * 4094 + "|y", ["y"])
+    with pytest.raises(RivvenError, match="longest name"):
+        await matching_names("a{100}", names)
+
+
+@pytest.mark.parametrize("pattern", ["(", r"(a)\1", "(?!a)", "x" * 4097, r"\pL" * 11, "(.*a){1000}"], ids=len)
+async def test_a_bad_or_costly_pattern_is_refused(pattern: str) -> None:
+    with pytest.raises(RivvenError) as raised:
+        await matching_names(pattern, [])
+    assert raised.value.code is ErrorCode.INVALID_REGULAR_EXPRESSION
