@@ -494,6 +494,8 @@ admin:
   enabled: true
   # Its address.
   bind: 127.0.0.1:9094
+  # Whether it serves the console at /console.
+  console: true
   # Host names callers may use, besides the host of bind, the advertised hosts of the listeners and, on
   # a loopback address, localhost.
   names: []

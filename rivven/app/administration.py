@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from rivven import __version__
 from rivven.api.gate import Gate
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
+from rivven.app.console import ConsoleParts
 from rivven.app.network import Network
 from rivven.app.process import settle_late_imports
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
@@ -24,7 +25,8 @@ from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.identity.admission import Admission
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
-from rivven.identity.dev_profile import DEV_DIRECTORY, write_admin_file
+from rivven.identity.bootstrap import DEV_ADMIN
+from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
 from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
@@ -53,6 +55,7 @@ class Administration:
         self._metrics = metrics
         self._started_ms = clock.now_ms()
         self._server: AdminServer | None = None
+        self._console: ConsoleParts | None = None
         self.address = ""
         """The real address once it is bound; empty without an Admin API."""
 
@@ -74,9 +77,21 @@ class Administration:
         scheme = "http" if self._config.admin_tls is None else "https"
         return f"{scheme}://localhost:{self.address.rpartition(':')[2]}" if self.address else ""
 
+    @property
+    def console_url(self) -> str:
+        """The console for a browser on this machine; empty without one."""
+        return f"{self.url}/console" if self.url and self._config.admin and self._config.admin.console else ""
+
+    def start_lines(self) -> list[str]:
+        """What a development server says about its console."""
+        if not self._config.dev or not self.console_url:
+            return []
+        return console_lines(self._config.data_dir / DEV_DIRECTORY, self.console_url, DEV_ADMIN)
+
     def open(
         self,
         *,
+        console: ConsoleParts,
         admission: Admission,
         authentication: Authentication,
         tokens: TokenService,
@@ -96,6 +111,7 @@ class Administration:
         synced: Callable[[], bool],
     ) -> None:
         """Give the routes their services. Raises StartFailed for unusable certificates."""
+        self._console = console
         if self._config.dev:
             self._tell_clients()
         if self._server is None:
@@ -147,6 +163,8 @@ class Administration:
         """Stop accepting, finish, close."""
         if self._server is not None:
             await self._server.stop()
+        if self._console is not None:
+            await self._console.close()
 
     def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
         """A single node keeps changes only once somebody asks. In a cluster, a watch may move here."""
@@ -221,7 +239,10 @@ class Administration:
             trail = services.audit.trail
             dispatch = AdminDispatch(authentication, Gate(services.chain, trail), services.clock)
             rows = all_routes(services, document)
-            return build_application(rows, dispatch, document, config.admin_names, __version__)
+            console = None
+            if self._console is not None and self.console_url:
+                console = partial(self._console.build, rows, services, authentication, dispatch)
+            return build_application(rows, dispatch, document, config.admin_names, __version__, console)
 
         return build
 

@@ -24,7 +24,7 @@ from rivven.audit.events import (
 )
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.reading import EventFilter, newest_events
-from rivven.audit.signing import Signer, new_secret, publish, signer_of
+from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import (
     RETRY_SECONDS,
     AuditSink,
@@ -195,6 +195,13 @@ class Auditing:
             partition = replicas.partition(name, 0)
             assert partition is not None
             delivery.connect(partition, await _last_number(partition))
+
+    @property
+    def paths(self) -> tuple[str, str] | None:
+        """The audit file and the file of its public keys; None without a file."""
+        data_dir = self._config.data_dir
+        path = self._config.audit.file_path(data_dir) if self._started else None
+        return None if path is None else (str(path), str(data_dir / KEY_DIRECTORY / PUBLIC_NAME))
 
     @property
     def search(self) -> Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None:

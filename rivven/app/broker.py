@@ -25,6 +25,7 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.authorization import build_chain
 from rivven.app.broker_facts import broker_facts
+from rivven.app.console import ConsoleParts
 from rivven.app.engine import require_engine
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import open_groups
@@ -182,6 +183,7 @@ class Broker:
         authentication.start(self._sessions, self._tasks)
         self._accept_connections(metadata, replicas, self._groups, authentication, audit_signing)
         self._start_background(metadata, replicas)
+        self.start_lines += self._administration.start_lines()
         self._ready = True
         self._auditing.ready(self._network.addresses())
 
@@ -261,8 +263,10 @@ class Broker:
             roles=roles,
         )
         SessionsFollowMetadata(self._sessions, metadata, self._clock)
-        self._serve_kafka(metadata, replicas, groups, authentication, tokens, admission, chain)
+        kafka = self._serve_kafka(metadata, replicas, groups, authentication, tokens, admission, chain)
+        links = self._cluster.links if self._cluster else None
         self._administration.open(
+            console=ConsoleParts(config, kafka, links, self._sessions, self._auditing, self._tls),
             admission=admission,
             authentication=authentication,
             tokens=tokens.service,
@@ -299,7 +303,7 @@ class Broker:
         tokens: ApiTokens,
         admission: Admission,
         chain: AuthorizerChain,
-    ) -> None:
+    ) -> Dispatch:
         config, limits = self._config, self._config.limits
         requests = MemoryBudget(limits.request_memory_bytes)
         responses = MemoryBudget(limits.response_memory_bytes)
@@ -349,6 +353,7 @@ class Broker:
             clock=self._clock,
             metrics=self._metrics,
         )
+        return dispatch
 
     def _certificates(
         self, metadata: MetadataService, authentication: Authentication

@@ -77,7 +77,8 @@ def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str
         dev_profile.write_client_files(shared, admin, servers, authority)
         draft.rename(directory / "node-1")
     dev_profile.update_address(shared, servers)
-    return dev_profile.cluster_start_lines(shared, servers, typed_command())
+    console = dev_profile.console_lines(shared, f"https://127.0.0.1:{ports[1] + 2}/console", DEV_ADMIN)
+    return dev_profile.cluster_start_lines(shared, servers, typed_command()) + console
 
 
 def _settings(directory: Path, node: int, ports: dict[int, int]) -> dict[str, Any]:

@@ -202,6 +202,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("items of one page", "http.admin.pages:LIMIT_MAX", "422"),
         L("events of one search", "http.admin.audit:LIMIT_MAX", "422"),
     ),
+    "Console": (
+        L("sessions of a node", "http.console.logins:LOGINS_MAX", "503"),
+        L("sessions of a person", "http.console.logins:LOGINS_PER_PRINCIPAL_MAX", "the oldest ends"),
+        L("searches of a person at once", "http.console.messages:SEARCHES_PER_PRINCIPAL_MAX", "429"),
+    ),
     "Keys of encrypted storage": (
         L("keys of a topic that segments still use", "keys.key_store:KEYS_MAX", "422"),
         L("keys of a keyring file", "rivven_keys.keyring:KEKS_MAX", "422"),

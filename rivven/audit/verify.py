@@ -39,6 +39,7 @@ NOTHING_SIGNED: Final = (
     "no line is signed: the chain was written anew, or its first start crashed before it could sign"
 )
 """A start signs at once, so a crash leaves such a chain in its first moments only, until the next start."""
+UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
 """Marks a start. The lines before it may be as old as the preceding crash."""
@@ -95,13 +96,14 @@ class Verifier:
         self._unsigned_since: datetime | None = None
         self._first_previous = ""
 
-    def verify(self, paths: Sequence[str]) -> Report:
-        """Check the files in the order of their first lines; raises OSError."""
+    def verify(self, paths: Sequence[str], *, whole: bool = True) -> Report:
+        """Check the files in the order of their first lines; raises OSError. Unless they are the `whole`
+        trail, older lines may be missing."""
         report = self._report
         for path in self._ordered(paths):
             report.files += 1
             self._check_file(path)
-        if report.first_sequence:
+        if report.first_sequence and whole:
             self._check_beginning(report.first_sequence)
         elif self._keys and report.lines and not report.signed_below and not report.findings:
             self._find("", 0, NOTHING_SIGNED)
@@ -126,7 +128,7 @@ class Verifier:
         number = 0
         for number, (data, whole) in enumerate(lines_of(self._files.open(path, "read")), 1):
             if not whole:
-                self._find(path, number, "the line is not finished: a crash, or the end was cut off")
+                self._find(path, number, UNFINISHED)
                 return
             self._check_line(path, number, data)
 

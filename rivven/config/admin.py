@@ -23,6 +23,7 @@ class AdminConfig(Strict):
 
     enabled: bool = Field(default=True, description="Whether the listener exists.")
     bind: HostPort = Field(default="127.0.0.1:9094", description="Its address.")
+    console: bool = Field(default=True, description="Whether it serves the console at /console.")
     names: list[str] = Field(
         default=[],
         max_length=NAMES_MAX,

@@ -124,6 +124,15 @@ def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
     return [f"Development server on {bootstrap_servers} (SASL_SSL, {MECHANISM}); its login is in {client}."]
 
 
+def console_lines(directory: Path, url: str, user: str) -> list[str]:
+    """Where the console is, and how to log in."""
+    return [
+        "",
+        f"Console: {url} (log in as {user}, with sasl.password of {_shown(directory / CLIENT_FILE)}).",
+        f"A browser warns about its certificate, which is signed by {_shown(directory / AUTHORITY_FILE)}.",
+    ]
+
+
 def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
     """What every start of a development cluster shows."""
     client = _shown(directory / CLIENT_FILE)

@@ -313,6 +313,13 @@ def parse_response(api_key: int, version: int, buf: Buffer, pos: int = 0) -> Any
     return _responses.parse(api_key, version, buf, pos)
 
 
+def parse_response_in_pieces(
+    api_key: int, version: int, buf: Buffer, pos: int = 0
+) -> Generator[None, None, Any]:
+    """As `parse_response`, as a generator that yields wherever there may be a pause."""
+    return _responses.parse_in_pieces(api_key, version, buf, pos)
+
+
 def parse_data(name: str, version: int, buf: Buffer, pos: int = 0) -> Any:
     """A stored struct such as OffsetCommitValue; the caller has read the version in front of it."""
     return _data.parse(name, version, buf, pos)

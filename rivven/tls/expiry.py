@@ -68,6 +68,14 @@ class ExpiryWatch:
         self._look_at(self._chains())
         self._changed.set()
 
+    def ends(self) -> dict[str, int]:
+        """When each chain and revocation list ends, in milliseconds by configuration key."""
+        return self._ends | {
+            f"{section.where}.crl_path": min(crl.next_update_ms for crl in trust.crls)
+            for section in self._sections
+            if (trust := section.in_force.trust) is not None and trust.crls
+        }
+
     async def check_chains(self) -> None:
         """Warn about chains that clients may refuse. A start accepts them because it has no others."""
         await asyncio.to_thread(_check_chains, self._sections, self._clock.now_ms())

@@ -147,6 +147,7 @@ RULES = (
             "rivven.identity.watched_users": "parses a file that may hold thousands of users",
             "rivven.identity.verification": "key derivations, on two threads with a bounded line",
             "rivven.http.listening": "imports h11 and FastAPI without holding the loop",
+            "rivven.http.admin.console_mount": "the same for the console, once",
             "rivven.identity.oidc_fetch": "imports httpx and reads authorities beside the loop",
             "rivven.core.file_events": "waits for the system, one for all watched files",
             "rivven.core.watched_files": "reads files, which may be on a slow file system",

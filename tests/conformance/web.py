@@ -40,6 +40,7 @@ class Web:
     ca: Path
     authorization: str | None = field(default=None, repr=False)
     certificate: ClientFiles | None = None
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def as_user(self, account: Account) -> Web:
         text = b64encode(f"{account.user}:{account.password}".encode()).decode()
@@ -63,6 +64,7 @@ class Web:
     def ask(self, method: str, path: str, body: object = None) -> Answer:
         """One request on a connection of its own."""
         headers = {} if self.authorization is None else {"Authorization": self.authorization}
+        headers |= self.headers
         content = None
         if method != "GET":
             headers["Content-Type"] = "application/json"

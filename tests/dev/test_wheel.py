@@ -27,6 +27,11 @@ def test_type_checkers_take_the_packages_annotations(wheel: zipfile.ZipFile) -> 
     assert {f"{package}/py.typed" for package in PACKAGES} <= set(wheel.namelist())
 
 
+def test_it_brings_the_pages_of_the_console(wheel: zipfile.ZipFile) -> None:
+    files = {str(path.relative_to(ROOT)) for path in (ROOT / "rivven/http/console/static").rglob("*.*")}
+    assert files and files <= set(wheel.namelist())
+
+
 def test_it_brings_the_command_and_nothing_but_the_packages(wheel: zipfile.ZipFile) -> None:
     [points] = [name for name in wheel.namelist() if name.endswith("entry_points.txt")]
     assert wheel.read(points).decode().split() == [

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Annotated, Any
 from urllib.parse import unquote
 
@@ -21,6 +21,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from rivven.api.rules import Open
+from rivven.http.admin.console_mount import ConsoleMount
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import ERRORS, PATH, OpenApiDocument
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Message, read_body, require_json
@@ -30,6 +31,8 @@ from rivven.http.peer import peer_in
 from rivven.text import json_shown
 
 Handle = Callable[[Request], Coroutine[Any, Any, Response]]
+Admit = Callable[[Route, Request, Mapping[str, str]], Awaitable[AdminRequest]]
+"""Identifies and authorises the caller of a route, given the parameters of its path."""
 
 
 def build_application(
@@ -38,8 +41,22 @@ def build_application(
     document: OpenApiDocument,
     names: Collection[str],
     version: str,
+    build_console: Callable[[], AsgiApplication] | None = None,
 ) -> AsgiApplication:
     """The ASGI application that serves `rows` to callers that use one of the host `names`."""
+
+    def admit(row: Route, request: Request, parameters: Mapping[str, str]) -> Awaitable[AdminRequest]:
+        authorization, agent = request.headers.getlist("authorization"), request.headers.get("user-agent", "")
+        return dispatch.admit(row, peer_in(request.scope), parameters, authorization, agent)
+
+    app = routed(rows, dispatch, admit, version)
+    document.complete(app.openapi(), rows)
+    probes = [row.path for row in rows if isinstance(row.permission, Open)]
+    return Hygiene(app if build_console is None else ConsoleMount(app, build_console), names, probes)
+
+
+def routed(rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit, version: str = "") -> FastAPI:
+    """The application that serves `rows` to those whom `admit` lets in. It needs `Hygiene` before it."""
     app = FastAPI(
         title="Rivven Admin API",
         version=version,
@@ -61,14 +78,12 @@ def build_application(
             response_model=None if isinstance(row.response, Media) else row.response,
             status_code=row.status,
             responses=dict(ERRORS),
-            route_class_override=_guarded(row, dispatch),
+            route_class_override=_guarded(row, admit),
         )
-    document.complete(app.openapi(), rows)
-    probes = [row.path for row in rows if isinstance(row.permission, Open)]
-    return Hygiene(app, names, probes)
+    return app
 
 
-def _guarded(row: Route, dispatch: AdminDispatch) -> type[APIRoute]:
+def _guarded(row: Route, admit: Admit) -> type[APIRoute]:
     """FastAPI's route with the dispatch before it: it runs before any parameter or body is looked at."""
 
     class Guarded(APIRoute):
@@ -77,7 +92,7 @@ def _guarded(row: Route, dispatch: AdminDispatch) -> type[APIRoute]:
 
             async def handle(request: Request) -> Response:
                 try:
-                    request.state.call = await _admitted(row, dispatch, request)
+                    request.state.call = await _admitted(row, admit, request)
                     if row.method in UNSAFE:
                         request = await _with_body(row, request)
                     answer = await serve(request)
@@ -102,7 +117,7 @@ def _shown(answer: Response) -> Response:
     return answer
 
 
-async def _admitted(row: Route, dispatch: AdminDispatch, request: Request) -> AdminRequest:
+async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
     headers = request.headers
     if row.method in UNSAFE:
         require_json(headers.getlist("content-type"), headers.getlist("content-encoding"))
@@ -110,13 +125,7 @@ async def _admitted(row: Route, dispatch: AdminDispatch, request: Request) -> Ad
         parameters = {name: unquote(value, errors="strict") for name, value in request.path_params.items()}
     except UnicodeDecodeError:
         raise Problem(400, "a name in the path is not UTF-8") from None
-    return await dispatch.admit(
-        row,
-        peer_in(request.scope),
-        parameters,
-        headers.getlist("authorization"),
-        headers.get("user-agent", ""),
-    )
+    return await admit(row, request, parameters)
 
 
 async def _with_body(row: Route, request: Request) -> Request:

@@ -67,6 +67,12 @@ class AdminDispatch:
                 client_id=user_agent[:CLIENT_ID_LENGTH_MAX],
                 scope=identity.scope,
             )
+        return self.authorize(route, subject, identity, parameters)
+
+    def authorize(
+        self, route: Route, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]
+    ) -> AdminRequest:
+        """The same for a caller who has logged in before."""
         access = self._gate.access(route.permission, subject, route.path)
         number = f"{self._started_ms:x}-{next(self._numbers)}"
         call = AdminRequest(subject, identity, access, parameters, self._clock.now_ms(), number)

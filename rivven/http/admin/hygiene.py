@@ -63,7 +63,8 @@ class Hygiene:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
-                extra = list(RESPONSE_HEADERS)
+                own = dict(message.get("headers", ()))
+                extra = [header for header in RESPONSE_HEADERS if header[0] not in own]
                 if body.unread or refused:  # The rest could be read as a request, or be endless.
                     extra.append((b"connection", b"close"))
                 message["headers"] = [*message.get("headers", ()), *extra]

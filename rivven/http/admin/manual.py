@@ -34,7 +34,8 @@ curl --cacert data/dev/ca.crt --user admin https://localhost:9094/v1/whoami
 
 A header wins over a certificate. Passwords and tokens are taken over TLS only; the listener without TLS
 that `insecure: true` allows takes none and treats everybody as `User:ANONYMOUS`. Every request proves
-who sends it: there are no cookies and no sessions. Whatever is wrong, the answer is the same 401, as
+who sends it: the cookie of the [console](console.md) counts for nothing here.
+Whatever is wrong, the answer is the same 401, as
 late as the back-off of the address says. What a caller may do is decided by the same rules, roles and
 policies as for Kafka's requests: the permission is in the table, the listener's name in policies and in
 the audit log is `admin`. Every change is in the audit log before and after it is made, and is refused

@@ -14,6 +14,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict
 
 from rivven.api.rules import Filter, Open, Permission, Self_
+from rivven.api.session import Session
 from rivven.audit.events import Fact
 from rivven.http.admin.problems import Problem
 from rivven.identity.authenticator import Authenticated
@@ -67,6 +68,8 @@ class AdminRequest:
     """The row's `request` model, validated; None when it has none."""
     made: str = ""
     """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
+    session: Session | None = None
+    """The browser's session, in a request of the console."""
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """For rows of kind `Filter`: raises the 403 problem unless the caller may."""
@@ -96,15 +99,17 @@ class Route:
     target: str = "cluster"
     names: Callable[[AdminRequest], str] | None = None
     facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
+    relayed: bool = False
+    """The handler acts only through Kafka requests, which are audited in place of the route."""
 
     def __post_init__(self) -> None:
         if not _PATH.fullmatch(self.path):
             raise ValueError(f"{self.path!r} is not a path of lower case words and {{parameters}}")
-        if (self.method in UNSAFE) != (self.audited is not None):
+        if (self.method in UNSAFE) != (self.audited is not None or self.relayed):
             raise ValueError(f"{self.method} {self.path}: `audited` goes with methods that change something")
         if self.request is not None and self.method not in UNSAFE:
             raise ValueError(f"{self.method} {self.path}: {self.method} has no body")
-        if self.request is not None and self.facts is None:
+        if self.request is not None and self.facts is None and not self.relayed:
             raise ValueError(f"{self.method} {self.path}: `facts` says what the audit log hears of a body")
         if (self.response is None) != (self.status == 204):
             raise ValueError(f"{self.method} {self.path}: status 204 and no response go together")

@@ -31,7 +31,7 @@ class SessionInfo(BaseModel):
 def routes(sessions: Sessions) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[SessionInfo]:
-        return page(sessions.all(), lambda session: session.id, _shown, call.query)
+        return page(sessions.all(), lambda session: session.id, session_info, call.query)
 
     async def kill(call: AdminRequest) -> None:
         by = f"ended by {call.subject.principal}"
@@ -61,7 +61,7 @@ def routes(sessions: Sessions) -> list[Route]:
     ]
 
 
-def _shown(session: LiveSession) -> SessionInfo:
+def session_info(session: LiveSession) -> SessionInfo:
     subject = session.subject
     assert subject is not None, "live sessions have an identity"
     return SessionInfo(

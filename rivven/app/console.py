@@ -1,0 +1,83 @@
+"""Builds the console's parts when a browser or another node first asks for them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from rivven.api.dispatch import Dispatch
+from rivven.app.auditing import Auditing
+from rivven.app.process import settle_late_imports
+from rivven.config.models import Config
+from rivven.http.admin.services import AdminServices
+from rivven.identity.sessions import Sessions
+from rivven.tls.material import TlsMaterial
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Links
+    from rivven.http.admin.authentication import RequestAuthentication
+    from rivven.http.admin.dispatch import AdminDispatch
+    from rivven.http.admin.routes import Route
+    from rivven.http.console.application import Console
+    from rivven.http.console.nodes import Nodes
+
+
+class ConsoleParts:
+    """A node answers the consoles of other nodes even if it has none itself."""
+
+    def __init__(
+        self,
+        config: Config,
+        kafka: Dispatch,
+        links: Links | None,
+        sessions: Sessions,
+        auditing: Auditing,
+        tls: TlsMaterial,
+    ) -> None:
+        self._config = config
+        self._arguments = (
+            config.node.id,
+            links,
+            kafka,
+            sessions,
+            auditing.trail,
+            auditing.paths,
+            tls.expiry.ends,
+        )
+        self._made: list[Nodes] = []
+        self._console: Console | None = None
+        if links is not None:
+            from rivven.cluster.links import Call
+
+            links.serve(Call.CONSOLE, lambda _peer, request: self._nodes().serve(request))
+
+    def build(
+        self,
+        admin_rows: Sequence[Route],
+        services: AdminServices,
+        authentication: RequestAuthentication,
+        dispatch: AdminDispatch,
+    ) -> Console:
+        """Call it on a thread."""
+        from rivven.http.console.application import Console
+        from rivven.http.console.catalogue import console_routes
+
+        days = self._config.storage.encryption.key_rotation_days
+        rows = console_routes(admin_rows, services, self._nodes(), days)
+        self._console = Console(rows, services, authentication, dispatch)
+        settle_late_imports()
+        return self._console
+
+    async def close(self) -> None:
+        if self._console is not None:
+            self._console.close()
+        for nodes in self._made:
+            await nodes.workers.close()
+
+    def _nodes(self) -> Nodes:
+        """If the loop and the building thread come here at once, both get the first that was made."""
+        from rivven.http.console.nodes import Nodes
+
+        if not self._made:
+            self._made.append(Nodes(*self._arguments))
+        return self._made[0]

@@ -1,0 +1,92 @@
+"""Searches and verifies the files of a running broker's trail, as bounded jobs of a worker process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Any
+
+from msgspec import msgpack
+
+from rivven.audit.reading import EventFilter, parse
+from rivven.audit.tail import read_first
+from rivven.audit.verify import READ_BYTES, UNFINISHED, Verifier, chain_files
+from rivven.log.files import File, Files, OsFiles
+
+SEARCH_BYTES_MAX = 32 << 20
+VERIFY_BYTES_MAX = 512 << 20
+
+
+def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: str) -> dict[str, Any]:
+    """The newest matching events before `cursor`. `next` is the cursor for older ones."""
+    wanted, needle = msgpack.decode(conditions, type=EventFilter), text.encode().lower()
+    # Parsing is what takes the time, and most lines lack the very word.
+    word = wanted.result.encode() if wanted.result.isascii() and wanted.result.isalpha() else b""
+    items, searched = [], 0
+    for first, position, line in _lines_before(OsFiles(), path, cursor):
+        if word in line and needle in line.lower() and (event := parse(line)) and wanted.matches(event):
+            items.append(event)
+        searched += len(line) + 1
+        if len(items) == limit or searched >= SEARCH_BYTES_MAX:
+            return {"items": items, "next": f"{first}-{position}"}
+    return {"items": items, "next": None}
+
+
+def _lines_before(files: Files, path: str, cursor: str) -> Iterator[tuple[int, int, bytes]]:
+    """A cursor is a file's first sequence number, which a rotation does not change, and a position in it."""
+    newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
+    for name in reversed(chain_files(files, path)):
+        with suppress(FileNotFoundError):
+            file = files.open(name, "read")
+            if (first := read_first(file)) is not None and first.sequence <= newest:
+                size = min(end, file.size()) if first.sequence == newest else file.size()
+                for position, line in _backwards(file, size):
+                    yield first.sequence, position, line
+
+
+def _backwards(file: File, end: int) -> Iterator[tuple[int, bytes]]:
+    while end > 0:
+        start = max(0, end - READ_BYTES)
+        lines = file.read(end - start, start).splitlines(keepends=True)
+        if not lines:
+            return
+        for line in reversed(lines[1:] if start and len(lines) > 1 else lines):
+            end -= len(line)
+            yield end, line
+
+
+def verify_trail(path: str, keys_path: str, head: str) -> dict[str, Any]:
+    """Check the newest files against the signatures, and against a head from the broker's memory."""
+    files = OsFiles()
+    while True:
+        paths = chain_files(files, path)
+        try:
+            report = _verified(files, paths, keys_path, head)
+        except (FileNotFoundError, ValueError) as error:
+            report = {"findings": [{"file": "", "line": 0, "reason": str(error)}]}
+        if not report["findings"] or paths == chain_files(files, path):  # A rotation looks like damage.
+            return report
+
+
+def _verified(files: Files, paths: list[str], keys_path: str, head: str) -> dict[str, Any]:
+    chosen, size = [], 0
+    for name in reversed(paths):
+        chosen.append(name)
+        size += files.open(name, "read").size()
+        if size >= VERIFY_BYTES_MAX:
+            break
+    whole = len(chosen) == len(paths)
+    keys = files.open(keys_path, "read").read(READ_BYTES, 0)
+    report = Verifier(files, keys, [head]).verify(chosen, whole=whole)
+    # The broker may be writing the last line. If anything before it is cut off, the head is missing.
+    findings = [found for found in report.findings if (found.file, found.reason) != (paths[-1], UNFINISHED)]
+    return {
+        "findings": [asdict(found) for found in findings],
+        "whole": whole,
+        "files": report.files,
+        "lines": report.lines,
+        "checkpoints": report.checkpoints,
+        "dropped_events": report.dropped_events,
+        "head": report.head.hash,
+    }

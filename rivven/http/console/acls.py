@@ -1,0 +1,104 @@
+"""The console's routes about access rules."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+from pydantic import ConfigDict, Field
+
+from rivven import types
+from rivven.api.rules import Permission
+from rivven.core.actions import TYPE_WORDS, WordError, operations_for, parse_member, parse_resource
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
+from rivven.http.console.kafka import RELAYED, Kafka, checked
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import WILDCARD, AclBinding, Operation
+
+Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
+
+
+class NewRule(Input):
+    """The words of `rivven acl add`."""
+
+    principal: Word
+    resource: Word
+    action: Word
+    permission: Literal["allow", "deny"]
+    host: Word = WILDCARD
+    pattern: Literal["literal", "prefixed"] | None = None
+
+
+class StoredRule(Input):
+    model_config = ConfigDict(str_max_length=2**15)
+
+    rule: AclBinding
+
+
+def routes(kafka: Kafka) -> list[Route]:
+
+    async def listing(call: AdminRequest) -> Raw:
+        rules = list(kafka.metadata.image.acls[1])
+        rules, position = await paged(rules, lambda rule: " ".join(_words(rule).values()), call.query)
+        return answer(items=[{**_words(rule), "rule": rule} for rule in rules], **position)
+
+    async def add(call: AdminRequest) -> None:
+        try:
+            request = m.CreateAclsRequest(creations=_creations(call.body))
+        except WordError as error:
+            raise Problem(422, str(error)) from None
+        for result in (await kafka.send(call, ApiKey.CREATE_ACLS, request)).results:
+            checked(result)
+
+    async def remove(call: AdminRequest) -> None:
+        rule: AclBinding = call.body.rule
+        matching = m.DeleteAclsRequest.DeleteAclsFilter(
+            resource_type_filter=rule.resource_type,
+            resource_name_filter=rule.resource_name,
+            pattern_type_filter=rule.pattern_type,
+            principal_filter=rule.principal,
+            host_filter=rule.host,
+            operation=rule.operation,
+            permission_type=rule.permission,
+        )
+        response = await kafka.send(call, ApiKey.DELETE_ACLS, m.DeleteAclsRequest(filters=[matching]))
+        if not [checked(removed) for removed in checked(response.filter_results[0]).matching_acls]:
+            raise not_found("there is no such rule")
+
+    return [
+        Route("GET", "/acls", Permission(Operation.DESCRIBE), listing, "Access rules", JSON, query=ListQuery),
+        Route("POST", "/acls", RELAYED, add, "Add", request=NewRule, status=204, relayed=True),
+        Route("DELETE", "/acls", RELAYED, remove, "Remove", request=StoredRule, status=204, relayed=True),
+    ]
+
+
+def _words(rule: AclBinding) -> dict[str, str]:
+    return {
+        "principal": rule.principal,
+        "resource": f"{TYPE_WORDS[rule.resource_type]}:{rule.resource_name}",
+        "pattern": rule.pattern_type.name.lower(),
+        "operation": rule.operation.name,
+        "permission": rule.permission.name.lower(),
+        "host": rule.host,
+    }
+
+
+def _creations(rule: NewRule) -> list[Any]:
+    if rule.resource == WILDCARD:
+        raise WordError("Name a type of resource, as in topic:*.")
+    (pattern,) = parse_resource(rule.resource, rule.pattern)
+    return [
+        m.CreateAclsRequest.AclCreation(
+            resource_type=pattern.resource_type,
+            resource_name=pattern.name,
+            resource_pattern_type=pattern.pattern_type,
+            principal=parse_member(rule.principal),
+            host=rule.host,
+            operation=operation,
+            permission_type=types.Permission[rule.permission.upper()],
+        )
+        for operation in operations_for(rule.action, TYPE_WORDS[pattern.resource_type])
+    ]

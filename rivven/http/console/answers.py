@@ -1,0 +1,57 @@
+"""What the console's routes share: JSON answers, pages of long lists, and the caller's rights."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from operator import itemgetter
+from typing import Any, TypeVar
+
+from msgspec import json
+from pydantic import Field
+
+from rivven.core.turns import this_turn
+from rivven.http.admin.routes import AdminRequest, Input, Raw
+from rivven.types import Operation, ResourceType
+
+ROWS_MAX = 100
+TEXT_LENGTH_MAX = 1_024
+INT64_MAX = 2**63 - 1
+
+T = TypeVar("T")
+
+
+class ListQuery(Input):
+    """A page of the items whose key contains `text`."""
+
+    text: str = Field(default="", max_length=TEXT_LENGTH_MAX)
+    after: str | None = None
+    limit: int = Field(default=50, ge=1, le=ROWS_MAX)
+
+
+def answer(**members: Any) -> Raw:
+    return Raw(json.encode(members))
+
+
+async def paged(
+    items: Iterable[T], key: Callable[[T], str], query: ListQuery
+) -> tuple[list[T], dict[str, Any]]:
+    """The items of a page, and the members `total` and `next` of its answer. It yields the loop."""
+    text, after, total = query.text.lower(), query.after, 0
+    first: list[tuple[str, T]] = []
+    async for some in this_turn().slices(items, 200):
+        keyed = [(name, item) for item in some if text in (name := key(item)).lower()]
+        total += len(keyed)
+        first += [pair for pair in keyed if after is None or pair[0] > after]
+        first = sorted(first, key=itemgetter(0))[: query.limit + 1]
+    following = first[query.limit - 1][0] if len(first) > query.limit else None
+    return [item for _, item in first[: query.limit]], {"total": total, "next": following}
+
+
+def partition_key(place: tuple[str, int]) -> str:
+    return f"{place[0]} {place[1]:06}"
+
+
+def rights(call: AdminRequest, kind: ResourceType, name: str) -> list[str]:
+    """The caller's operations on a resource. Pages use them to leave out buttons, and nothing is audited."""
+    allowed = call.access.authorized_operations(kind, name)
+    return [operation.name for operation in Operation if allowed >> operation & 1]

@@ -1,0 +1,128 @@
+"""Serves /console: the static files, the login, and under /console/api the routes that the pages call.
+
+Only this module reads a cookie. Its routes pass the same gate as those of the Admin API.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, RedirectResponse, Response
+
+from rivven.http.admin.application import problem_response, routed
+from rivven.http.admin.authentication import RequestAuthentication
+from rivven.http.admin.console_mount import ROOT
+from rivven.http.admin.dispatch import AdminDispatch
+from rivven.http.admin.hygiene import Receive, Scope, Send, require_json
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.http.console.logins import Login, Logins
+from rivven.http.peer import peer_in
+
+API = f"{ROOT}/api"
+
+PAGE_HEADERS = {
+    # Without a policy for trusted types, the browser refuses every way of turning text into markup or code.
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+        "require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "cross-origin-opener-policy": "same-origin",
+    "cross-origin-resource-policy": "same-origin",
+    "referrer-policy": "same-origin",
+}
+
+_MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+
+
+class Console:
+    """An ASGI application behind `Hygiene`. Build it on a thread, because it reads its files."""
+
+    def __init__(
+        self,
+        rows: Sequence[Route],
+        services: AdminServices,
+        authentication: RequestAuthentication,
+        dispatch: AdminDispatch,
+    ) -> None:
+        self._authentication = authentication
+        self._dispatch = dispatch
+        self._logins = Logins(services.sessions, services.clock, services.entropy)
+        self._routes = routed(rows, dispatch, self._admit)
+        # Brokers on one host share their cookies, so each needs a name of its own.
+        node = f"{services.broker.cluster_id} {services.broker.node_id}"
+        self._name = f"rivven-{hashlib.sha256(node.encode()).hexdigest()[:12]}"
+        static = Path(__file__).with_name("static")
+        self._files = {
+            f"{ROOT}/{path.relative_to(static)}".removesuffix("index.html"): (path.read_bytes(), media_type)
+            for path in static.rglob("*")
+            if (media_type := _MEDIA_TYPES.get(path.suffix))
+        }
+
+    def close(self) -> None:
+        self._logins.close()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"].startswith(f"{API}/"):
+            await self._routes({**scope, "path": scope["path"].removeprefix(API)}, receive, send)
+            return
+        try:
+            response = await self._answer(Request(scope))
+        except Problem as problem:
+            response = problem_response(problem)
+        await response(scope, receive, send)
+
+    async def _answer(self, request: Request) -> Response:
+        method, path = request.method, request.scope["path"]
+        if path == ROOT:
+            return RedirectResponse(f"{ROOT}/")
+        if path in self._files and method in ("GET", "HEAD"):
+            content, media_type = self._files[path]
+            return Response(content, headers=PAGE_HEADERS, media_type=media_type)
+        if path != f"{ROOT}/session" or method not in ("POST", "DELETE"):
+            raise not_found("there is no such page")
+        require_json(request.headers.getlist("content-type"), request.headers.getlist("content-encoding"))
+        if method == "POST":
+            return await self._log_in(request)
+        self._login_of(request).session.end("logged out")
+        return self._with_cookie(request, Response(status_code=204), "")
+
+    async def _log_in(self, request: Request) -> Response:
+        peer, authorization = peer_in(request.scope), request.headers.getlist("authorization")
+        try:
+            identity, mechanism = await self._authentication.authenticate(authorization, peer)
+        except Problem as problem:
+            if problem.status == 401:
+                raise Problem(401, "the broker does not accept this login") from None
+            raise
+        cookie, token = self._logins.begin(identity, mechanism, peer)
+        return self._with_cookie(request, JSONResponse({"csrf_token": token}, 201), cookie)
+
+    async def _admit(self, row: Route, request: Request, parameters: Mapping[str, str]) -> AdminRequest:
+        login = self._login_of(request)
+        call = self._dispatch.authorize(row, login.subject, login.identity, parameters)
+        call.session = login.session
+        return call
+
+    def _login_of(self, request: Request) -> Login:
+        return self._logins.find(
+            request.cookies.get(self._cookie_name(request), ""),
+            request.headers.get("x-csrf-token", ""),
+            peer_in(request.scope),
+            active="x-refresh" not in request.headers,
+        )
+
+    def _cookie_name(self, request: Request) -> str:
+        return f"__Secure-{self._name}" if peer_in(request.scope).tls else self._name
+
+    def _with_cookie(self, request: Request, response: Response, value: str) -> Response:
+        """Without TLS the cookie cannot be Secure, but then everybody is anonymous."""
+        cookie = f"{self._cookie_name(request)}={value}; Path={ROOT}; HttpOnly; SameSite=Strict"
+        secure = "; Secure" if peer_in(request.scope).tls else ""
+        response.headers["set-cookie"] = cookie + secure + ("" if value else "; Max-Age=0")
+        return response

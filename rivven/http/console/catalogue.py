@@ -1,0 +1,63 @@
+"""Every route under /console/api: the console's own, and those of the Admin API that its pages use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pydantic import Field
+
+from rivven.api.rules import Filter, Self_
+from rivven.audit.events import principal_text
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.services import AdminServices
+from rivven.http.console import acls, groups, messages, node_routes, topics
+from rivven.http.console.answers import ROWS_MAX, answer, rights
+from rivven.http.console.kafka import Kafka
+from rivven.http.console.nodes import Nodes
+from rivven.identity.token_service import may_manage_tokens
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+
+_FOLDERS = ("/v1/authz", "/v1/roles", "/v1/tokens", "/v1/users")
+_READINGS = ("/v1/cluster", "/v1/keys", "/v1/keys/topics", "/v1/listeners")
+"""No page shreds a topic or removes a node, so no browser's session can."""
+
+
+class OwnersQuery(Input):
+    owners: list[str] = Field(default=[], max_length=ROWS_MAX)
+
+
+async def _owners(call: AdminRequest) -> Raw:
+    others = call.access.filter(Operation.CREATE_TOKENS, ResourceType.USER, call.query.owners)
+    return answer(managed=[str(call.subject.principal), *others])
+
+
+def console_routes(
+    admin_rows: Sequence[Route], services: AdminServices, nodes: Nodes, key_rotation_days: int
+) -> list[Route]:
+
+    async def me(call: AdminRequest) -> Raw:
+        may = rights(call, ResourceType.CLUSTER, CLUSTER_NAME)
+        creates = services.chain.authorize_any(call.subject, Operation.CREATE, ResourceType.TOPIC).allowed
+        return answer(
+            principal=principal_text(call.subject.principal),
+            session=call.session and call.session.id,
+            may=may,
+            creates_topics=creates or Operation.CREATE.name in may,
+            manages_tokens=may_manage_tokens(call.subject, call.identity.credential),
+            node=nodes.node_id,
+            nodes=sorted(services.metadata.image.nodes.alive | {nodes.node_id}),
+        )
+
+    kafka = Kafka(nodes, services.metadata)
+    return [
+        Route("GET", "/me", Self_("about the caller only"), me, "Who is logged in, and where", JSON),
+        Route("GET", "/token-owners", Filter(), _owners, "Whose tokens one manages", JSON, query=OwnersQuery),
+        *topics.routes(kafka),
+        *messages.routes(kafka, nodes.workers),
+        *groups.routes(kafka),
+        *acls.routes(kafka),
+        *node_routes.routes(nodes, key_rotation_days),
+        *(row for row in admin_rows if row.path.startswith(_FOLDERS)),
+        *(row for row in admin_rows if row.path in _READINGS and row.method == "GET"),
+    ]

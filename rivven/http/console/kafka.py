@@ -1,0 +1,135 @@
+"""A Kafka client without sockets. It sends a person's requests to the nodes that lead what they are about."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from rivven.api.rules import Self_
+from rivven.cluster.metadata.rows import NO_LEADER
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.console.logins import CLIENT_ID, logged_out
+from rivven.http.console.nodes import VERSIONS, KafkaCall, Nodes
+from rivven.protocol import codec
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+
+RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
+
+PARTITIONS_PER_REQUEST = 500
+"""A request of this size is written in a millisecond."""
+
+Place = tuple[str, int]
+"""A topic and the index of a partition."""
+
+
+class Kafka:
+    """Belongs to the event loop."""
+
+    def __init__(self, nodes: Nodes, metadata: MetadataService) -> None:
+        self._nodes = nodes
+        self.metadata = metadata
+        self._muted_until: dict[Principal, float] = {}
+
+    async def send(self, call: AdminRequest, key: ApiKey, request: Any, node: int | None = None) -> Any:
+        """The response of a node, by default this one. Raises RivvenError if it cannot be reached."""
+        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, this_turn()
+        await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
+        if call.session is None or call.session.ended:
+            raise logged_out()
+        version = VERSIONS[key]
+        header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, CLIENT_ID))
+        asked = KafkaCall(call.subject, call.request_id, header + codec.write_request(key, version, request))
+        frame, throttle_ms = await self._nodes.ask(self._nodes.node_id if node is None else node, asked)
+        if throttle_ms:
+            now = loop.time()
+            self._muted_until = {other: end for other, end in self._muted_until.items() if end > now}
+            self._muted_until[who] = max(self._muted_until.get(who, 0), now + throttle_ms / 1000)
+        body = memoryview(frame)[4:]
+        _, position = codec.parse_response_header(key, version, body)
+        turn.again()
+        return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
+
+    def topic(self, name: str) -> Topic:
+        """Only for callers who may know whether it exists."""
+        if (topic := self.metadata.image.topics.get(name)) is None:
+            raise UnknownTopicOrPartition("there is no such topic")
+        return topic
+
+    def leader(self, name: str, index: int) -> int:
+        topic = self.metadata.image.topics.get(name)
+        if topic is None or not 0 <= index < topic.partitions:
+            return NO_LEADER
+        return topic.rows[index].leader if topic.rows else self._nodes.node_id
+
+    async def offsets(
+        self, call: AdminRequest, places: Iterable[Place], timestamp: int, isolation: int = 0
+    ) -> dict[Place, int]:
+        """ListOffsets. Partitions that cannot be asked now are left out."""
+        found: dict[Place, int] = {}
+        kind = m.ListOffsetsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            request = kind(replica_id=-1, isolation_level=isolation)
+            for name, indexes in topics.items():
+                asked = [kind.ListOffsetsPartition(partition_index=i, timestamp=timestamp) for i in indexes]
+                request.topics.append(kind.ListOffsetsTopic(name=name, partitions=asked))
+            for topic in (await self.send(call, ApiKey.LIST_OFFSETS, request, node)).topics:
+                for entry in topic.partitions:
+                    if not entry.error_code:
+                        found[topic.name, entry.partition_index] = entry.offset
+
+        await self._ask_leaders(places, ask)
+        return found
+
+    async def sizes(self, call: AdminRequest, places: Iterable[Place]) -> dict[Place, int]:
+        """The bytes of the leaders' copies. Nothing is asked for a caller who would be refused."""
+        found: dict[Place, int] = {}
+        kind = m.DescribeLogDirsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            asked = [kind.DescribableLogDirTopic(topic=name, partitions=topics[name]) for name in topics]
+            answer = await self.send(call, ApiKey.DESCRIBE_LOG_DIRS, kind(topics=asked), node)
+            for topic in (topic for directory in answer.results for topic in directory.topics):
+                for entry in topic.partitions:
+                    found[topic.name, entry.partition_index] = entry.partition_size
+
+        if call.access.filter(Operation.DESCRIBE, ResourceType.CLUSTER, [CLUSTER_NAME]):
+            await self._ask_leaders(places, ask)
+        return found
+
+    async def _ask_leaders(
+        self, places: Iterable[Place], ask: Callable[[int, dict[str, list[int]]], Awaitable[None]]
+    ) -> None:
+        led: dict[int, list[Place]] = {}
+        async for some in this_turn().slices(places):
+            for place in some:
+                led.setdefault(self.leader(*place), []).append(place)
+
+        async def ask_node(node: int) -> None:
+            with suppress(RivvenError):  # The page shows what the other nodes know.
+                async for some in this_turn().slices(led[node], PARTITIONS_PER_REQUEST):
+                    topics: dict[str, list[int]] = {}
+                    for name, index in some:
+                        topics.setdefault(name, []).append(index)
+                    await ask(node, topics)
+
+        await asyncio.gather(*map(ask_node, led))
+
+
+def checked(entry: Any) -> Any:
+    """Return a response or a part of one, or raise its error."""
+    if entry.error_code:
+        raise RivvenError(getattr(entry, "error_message", None) or "", ErrorCode(entry.error_code))
+    return entry
+
+
+def places_of(topic: Topic) -> list[Place]:
+    return [(topic.name, index) for index in range(topic.partitions)]

@@ -1,0 +1,126 @@
+"""The sessions of browsers. Each is a live session of the broker, so a revocation ends it like any other.
+
+A request must bring two secrets. Scripts cannot read the cookie. Other sites cannot read the CSRF token, and
+neither can servers on other ports of this host, to which a browser sends the cookie too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from rivven.api.session import ListenerInfo, Session
+from rivven.clock import Clock
+from rivven.http.admin.dispatch import LISTENER
+from rivven.http.admin.problems import Problem
+from rivven.http.peer import Peer
+from rivven.identity.authenticator import Authenticated, Entropy
+from rivven.identity.sessions import Sessions
+from rivven.rights.authorizer import Subject
+
+CLIENT_ID = "rivven-console"
+
+IDLE_SECONDS = 30 * 60
+LIFETIME_SECONDS = 8 * 3600
+LOGINS_MAX = 1_000
+LOGINS_PER_PRINCIPAL_MAX = 20
+
+
+@dataclass(slots=True)
+class Login:
+    """One browser's session. The deadlines are monotonic times."""
+
+    session: Session
+    identity: Authenticated
+    subject: Subject
+    peer: Peer
+    csrf_token: str = field(repr=False)
+    ends_at: float
+    idle_at: float
+    timer: asyncio.TimerHandle | None = None
+
+
+class Logins:
+    """Belongs to the event loop. It keeps only the hashes of cookies, and only in memory."""
+
+    def __init__(self, sessions: Sessions, clock: Clock, entropy: Entropy) -> None:
+        self._sessions = sessions
+        self._clock = clock
+        self._entropy = entropy
+        self._logins: dict[bytes, Login] = {}
+
+    def begin(self, identity: Authenticated, mechanism: str, peer: Peer) -> tuple[str, str]:
+        """Return the cookie and the CSRF token of a new session. Raises the 503 problem."""
+        own = [login for login in self._logins.values() if login.identity.principal == identity.principal]
+        if len(own) >= LOGINS_PER_PRINCIPAL_MAX:
+            own[0].session.end("replaced by a newer login to the console")
+        if len(self._logins) >= LOGINS_MAX:
+            raise Problem(503, "too many people are logged in to this console")
+        now, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        end_ms = now_ms + LIFETIME_SECONDS * 1000
+        end_ms = min(end_ms, identity.expires_at_ms or end_ms)
+        listener = ListenerInfo(LISTENER, peer.tls, False, "", 0)
+        session = Session(listener, peer.host, None, self._sessions, now_ms, client_software=CLIENT_ID)
+        session.now_ms, session.still_trusted = self._clock.now_ms, peer.still_trusted
+        session.become(replace(identity, expires_at_ms=end_ms), mechanism)
+        if session.ended:
+            self._sessions.remove(session)
+            raise Problem(503, session.closing)
+        subject = session.subject_of(CLIENT_ID)
+        assert subject is not None
+        cookie, token = self._entropy(32).hex(), self._entropy(32).hex()
+        ends_at = now + (end_ms - now_ms) / 1000
+        login = Login(session, identity, subject, peer, token, ends_at, now + IDLE_SECONDS)
+        self._logins[_hashed(cookie)] = login
+        session.closer = partial(self._forget, _hashed(cookie))
+        self._watch(login)
+        return cookie, token
+
+    def find(self, cookie: str, csrf_token: str, peer: Peer, *, active: bool) -> Login:
+        """The session of a request. Only an `active` one, which a person has caused, keeps it alive."""
+        login = self._logins.get(_hashed(cookie))
+        # A token may be limited to some networks, and that is checked only at the login.
+        if login is None or (peer.host, peer.certificate) != (login.peer.host, login.peer.certificate):
+            raise logged_out()
+        self._watch(login)
+        self._sessions.recheck([login.session])
+        if login.session.ended:
+            raise logged_out()
+        if not hmac.compare_digest(csrf_token.encode(), login.csrf_token.encode()):
+            raise Problem(403, "the CSRF token is missing or wrong")
+        if active:
+            login.idle_at = self._clock.monotonic() + IDLE_SECONDS
+        peer.trusted = True
+        return login
+
+    def close(self) -> None:
+        for login in list(self._logins.values()):
+            login.session.end("the broker is stopping")
+
+    def _watch(self, login: Login) -> None:
+        """End the session if its time is over, or else look again when it will be."""
+        if login.timer is not None:
+            login.timer.cancel()
+        left = min(login.ends_at, login.idle_at) - self._clock.monotonic()
+        if left <= 0 or login.session.over:
+            login.session.end("the console session has expired")
+        else:
+            login.timer = asyncio.get_running_loop().call_later(left, self._watch, login)
+
+    def _forget(self, key: bytes, _reason: str) -> None:
+        login = self._logins.pop(key)
+        if login.timer is not None:
+            login.timer.cancel()
+        self._sessions.remove(login.session)
+
+
+def logged_out() -> Problem:
+    """It has no challenge, because a browser would answer one with its own dialog and keep the password."""
+    return Problem(401, "log in to the console")
+
+
+def _hashed(cookie: str) -> bytes:
+    return hashlib.sha256(cookie.encode()).digest()

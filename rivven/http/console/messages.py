@@ -1,0 +1,199 @@
+"""The message browser. It fetches as a consumer with read_committed, and a worker process opens the batches.
+
+A request does a bounded amount of work. Its answer has the ranges of offsets that are left for the next one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import Counter, deque
+from dataclasses import dataclass, field
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from rivven.api.fetch import READ_COMMITTED
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.api.rules import Permission
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.problems import Problem, from_error, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, answer
+from rivven.http.console.kafka import Kafka, checked, places_of
+from rivven.log.workers import WorkerPool
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.records.search import Found, Wanted
+from rivven.types import Operation, Principal, ResourceType
+
+SEARCH_BYTES_MAX = 32 << 20
+"""A request pauses after it has fetched and decompressed this much in steps that found nothing."""
+SEARCH_SECONDS_MAX = 10
+SEARCHES_PER_PRINCIPAL_MAX = 4
+FETCH_BYTES = 512 << 10
+
+Number = Annotated[int, Field(ge=0, le=INT64_MAX)]
+
+
+class MessageQuery(Input):
+    """`offset`, `time_ms` and `since` say where the oldest wanted message is."""
+
+    partition: Number | None = None
+    newest_first: bool = True
+    offset: Number = 0
+    time_ms: Number | None = None
+    since: dict[Number, Number] = Field(default={}, description="The `ends` of an earlier answer.")
+    left: dict[Number, tuple[Number, Number]] | None = Field(default=None, description="As last answered.")
+    paused_at: Number | None = Field(default=None, description="The partition whose turn is next.")
+    key: str | None = Field(default=None, max_length=TEXT_LENGTH_MAX)
+    text: str = Field(default="", max_length=TEXT_LENGTH_MAX)
+    limit: int = Field(default=50, ge=1, le=ROWS_MAX)
+    whole: bool = Field(default=False, description="One message with its headers, instead of previews.")
+
+
+@dataclass(slots=True)
+class _Scan:
+    """The offsets from `low` to before `high` are still unread in a partition."""
+
+    partition: int
+    low: int
+    high: int
+    window: int = 0
+    """A log is read only forwards, so a step backwards fetches from this far before `high`."""
+    messages: deque[dict[str, Any]] = field(default_factory=deque)
+
+
+class _Search:
+    """One request. It merges the partitions by time, and keeps the order within each."""
+
+    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest) -> None:
+        self._kafka, self._workers, self._call = kafka, workers, call
+        self._query: MessageQuery = call.body
+        self._topic = kafka.topic(call.path["topic"])
+        self._limit = 1 if self._query.whole else self._query.limit
+        self._ends: dict[int, int] = {}
+        self._unavailable: dict[int, str] = {}
+        self._bytes = self._searched = self._unreadable = 0
+
+    async def run(self) -> Raw:
+        scans, backwards = await self._scans(), self._query.newest_first
+        share = min(self._limit, 2 * self._limit // (len(scans) or 1) + 1)
+        now = asyncio.get_running_loop().time
+        deadline = now() + SEARCH_SECONDS_MAX
+        empty, items = deque(scans), list[dict[str, Any]]()
+        heads: list[tuple[int, int, _Scan]] = []
+        while len(items) < self._limit:
+            if empty and self._bytes < SEARCH_BYTES_MAX and now() < deadline:
+                scan = empty.popleft()
+                await self._step(scan, share)
+            elif heads:
+                scan = heapq.heappop(heads)[2]
+                items.append({"partition": scan.partition, **scan.messages.popleft()})
+            else:
+                break
+            if scan.messages:
+                time = scan.messages[0]["timestamp"]
+                heapq.heappush(heads, (-time if backwards else time, scan.partition, scan))
+            elif scan.low < scan.high and scan.partition not in self._unavailable:
+                empty.append(scan)
+        for _, _, scan in heads:  # What was read but not shown is read again for the next page.
+            offset = scan.messages[0]["offset"]
+            scan.low, scan.high = (scan.low, offset + 1) if backwards else (offset, scan.high)
+        return answer(
+            items=items,
+            left={scan.partition: (scan.low, scan.high) for scan in scans if scan.low < scan.high},
+            ends=self._ends,
+            searched=self._searched,
+            unreadable=self._unreadable,
+            unavailable=self._unavailable,
+            paused_at=empty[0].partition
+            if empty and (self._bytes >= SEARCH_BYTES_MAX or now() >= deadline)
+            else None,
+        )
+
+    async def _scans(self) -> list[_Scan]:
+        query, kafka, call, topic = self._query, self._kafka, self._call, self._topic
+        if max([query.partition or 0, *(query.left or ())]) >= topic.partitions:
+            raise not_found("there is no such partition")
+        places = places_of(topic) if query.partition is None else [(topic.name, query.partition)]
+        if query.left is not None:
+            places = [place for place in places if place[1] in query.left]
+        ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
+        starts = await kafka.offsets(call, ends, EARLIEST if query.time_ms is None else query.time_ms)
+        scans = []
+        async for some in this_turn().slices(places):
+            for place in some:
+                index = place[1]
+                if place not in starts:
+                    self._unavailable[index] = "its leader does not answer"
+                    continue
+                low, high = query.left[index] if query.left else (0, INT64_MAX)
+                low = max(low, starts[place], query.offset, query.since.get(index, 0))
+                self._ends[index] = high = min(high, ends[place])
+                if starts[place] >= 0 and low < high:
+                    scans.append(_Scan(index, low, high))
+        return sorted(scans, key=lambda scan: scan.partition < (query.paused_at or 0))
+
+    async def _step(self, scan: _Scan, count: int) -> None:
+        """Read at least one offset of a partition, or note why it cannot be read."""
+        scan.window, spent = scan.window or count, self._bytes
+        try:
+            while (found := await self._read(scan, count)).short_by:
+                scan.window = max(1, min(found.short_by, scan.window - found.short_by))
+        except RivvenError as error:
+            if error.code is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                raise
+            self._unavailable[scan.partition] = from_error(error).detail
+            return
+        scan.low, scan.high = found.low, found.high
+        if len(found.messages) < count and found.stored_bytes < FETCH_BYTES // 2:
+            scan.window *= 2
+        scan.messages.extend(found.messages)
+        self._bytes = spent if found.messages else self._bytes + found.inflated_bytes
+        self._searched += found.searched
+        self._unreadable += found.unreadable
+
+    async def _read(self, scan: _Scan, count: int) -> Found:
+        query, name, kind = self._query, self._topic.name, m.FetchRequest
+        scan.window = min(scan.window, scan.high - scan.low)
+        start = scan.high - scan.window if query.newest_first else scan.low
+        asked = kind.FetchPartition(
+            partition=scan.partition, fetch_offset=start, partition_max_bytes=FETCH_BYTES
+        )
+        topics = [kind.FetchTopic(topic=name, partitions=[asked])]
+        request = kind(isolation_level=READ_COMMITTED, topics=topics)
+        leader = self._kafka.leader(name, scan.partition)
+        response = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        entry = checked(response.responses[0].partitions[0])
+        if entry.last_stable_offset < scan.high:
+            raise RivvenError("its new leader is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
+        batches = entry.records or b""
+        self._bytes += len(batches)
+        aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
+        key = None if query.key is None else query.key.encode()
+        wanted = Wanted(scan.low, scan.high, query.newest_first, count, key, query.text.encode(), query.whole)
+        return Found(*await self._workers.run("search_batches", batches, start, aborted, tuple(wanted)))
+
+
+def routes(kafka: Kafka, workers: WorkerPool) -> list[Route]:
+    running = Counter[Principal]()
+
+    async def search(call: AdminRequest) -> Raw:
+        who = call.subject.principal
+        if running[who] >= SEARCHES_PER_PRINCIPAL_MAX:
+            raise Problem(429, "wait for your other searches to end")
+        running[who] += 1
+        try:
+            return await _Search(kafka, workers, call).run()
+        finally:
+            running[who] -= 1
+            if not running[who]:
+                del running[who]
+
+    read = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")
+    # It is a POST because the ranges of many partitions do not fit into a URL.
+    path = "/topics/{topic}/search"
+    return [Route("POST", path, read, search, "Find messages", JSON, MessageQuery, relayed=True)]

@@ -1,0 +1,81 @@
+"""The console's routes about what each node has of its own: sessions, an audit trail and certificates."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from rivven.api.rules import Permission
+from rivven.audit.reading import EventFilter
+from rivven.http.admin.audit import PATTERN_LENGTH_MAX
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.console.answers import ROWS_MAX, ListQuery, answer
+from rivven.http.console.nodes import EndSession, ListExpiries, ListSessions, Nodes, SearchAudit, VerifyAudit
+from rivven.types import Operation
+
+
+class NodeQuery(Input):
+    node: int = Field(ge=0, lt=2**31)
+
+
+class SessionsQuery(NodeQuery, ListQuery):
+    pass
+
+
+class AuditQuery(NodeQuery):
+    """The conditions of `rivven audit search`, and a `text` that may be anywhere in the line."""
+
+    text: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
+    event_type: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
+    principal: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
+    result: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
+    until: str = Field(default="", max_length=40)
+    after: str = Field(default="", pattern=r"^([0-9]{1,18}-[0-9]{1,18})?$")
+    limit: int = Field(default=50, ge=1, le=ROWS_MAX)
+
+
+def routes(nodes: Nodes, key_rotation_days: int) -> list[Route]:
+
+    async def search(call: AdminRequest) -> Raw:
+        query = call.query
+        wanted = EventFilter(query.event_type, query.principal, result=query.result, until=query.until)
+        return answer(
+            **await nodes.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
+        )
+
+    async def verify(call: AdminRequest) -> Raw:
+        return answer(**await nodes.ask(call.query.node, VerifyAudit()))
+
+    async def expiries(call: AdminRequest) -> Raw:
+        ends = await nodes.ask(call.query.node, ListExpiries())
+        return answer(ends=ends, key_rotation_days=key_rotation_days)
+
+    async def sessions(call: AdminRequest) -> Raw:
+        question = ListSessions(call.query.model_dump(exclude={"node"}))
+        return answer(**await nodes.ask(call.query.node, question))
+
+    async def end(call: AdminRequest) -> None:
+        question = EndSession(call.path["id"], f"ended by {call.subject.principal}")
+        if not await nodes.ask(call.body.node, question):
+            raise not_found("there is no such session; it may have ended by itself")
+
+    describe = Permission(Operation.DESCRIBE)
+    return [
+        Route("GET", "/sessions", describe, sessions, "Who is connected", JSON, query=SessionsQuery),
+        Route(
+            "DELETE",
+            "/sessions/{id}",
+            Permission(Operation.ALTER),
+            end,
+            "End a session",
+            request=NodeQuery,
+            status=204,
+            audited="session_change",
+            target="session:{id}",
+            facts=lambda call: {"node": call.body.node},
+        ),
+        Route("GET", "/audit", describe, search, "Audit events, the newest first", JSON, query=AuditQuery),
+        Route("GET", "/audit/verification", describe, verify, "Verify the trail", JSON, query=NodeQuery),
+        Route("GET", "/expiries", describe, expiries, "When certificates end", JSON, query=NodeQuery),
+    ]

@@ -1,0 +1,176 @@
+"""What a console asks of one node, be it its own or another.
+
+A node that only answers others imports neither the pages nor the web framework. Its own gate decides about a
+Kafka request. All other questions have passed the gate of the node that asks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from rivven.api.dispatch import Dispatch
+from rivven.api.session import ListenerInfo, Session
+from rivven.audit.reading import EventFilter
+from rivven.audit.trail import AuditTrail
+from rivven.cluster.links import Buffers, Call, Links, decoded
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.http.admin.sessions import session_info
+from rivven.http.console.answers import ListQuery, paged
+from rivven.identity.sessions import LiveSession, Sessions
+from rivven.log.workers import WorkerPool
+from rivven.protocol.api import ApiKey
+from rivven.protocol.codec import peek_request_header
+from rivven.rights.authorizer import Subject
+
+VERSIONS = {
+    ApiKey.FETCH: 12,
+    ApiKey.LIST_OFFSETS: 7,
+    ApiKey.DESCRIBE_LOG_DIRS: 4,
+    ApiKey.DESCRIBE_CONFIGS: 4,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: 1,
+    ApiKey.CREATE_TOPICS: 7,
+    ApiKey.DELETE_TOPICS: 5,
+    ApiKey.LIST_GROUPS: 5,
+    ApiKey.DESCRIBE_GROUPS: 5,
+    ApiKey.OFFSET_FETCH: 8,
+    ApiKey.OFFSET_COMMIT: 8,
+    ApiKey.CREATE_ACLS: 3,
+    ApiKey.DELETE_ACLS: 3,
+}
+"""The Kafka requests that a console makes."""
+
+CALL_SECONDS = 10
+AUDIT_SECONDS = 100
+NICENESS = 5
+
+
+class KafkaCall(Struct, tag="kafka"):
+    """A request in a person's name. The answer is the response frame and the throttle time."""
+
+    subject: Subject
+    request_id: str
+    frame: bytes
+
+
+class SearchAudit(Struct, tag="search"):
+    wanted: EventFilter
+    text: str
+    limit: int
+    cursor: str
+
+
+class VerifyAudit(Struct, tag="verify"):
+    pass
+
+
+class ListExpiries(Struct, tag="expiries"):
+    pass
+
+
+class ListSessions(Struct, tag="sessions"):
+    query: dict[str, Any]
+
+
+class EndSession(Struct, tag="end"):
+    id: str
+    reason: str
+
+
+Question = KafkaCall | SearchAudit | VerifyAudit | ListExpiries | ListSessions | EndSession
+
+
+class Nodes:
+    """Belongs to the event loop. `audit_files` are the paths of the trail and of its public keys."""
+
+    def __init__(
+        self,
+        node_id: int,
+        links: Links | None,
+        dispatch: Dispatch,
+        sessions: Sessions,
+        trail: AuditTrail,
+        audit_files: tuple[str, str] | None,
+        expiries: Callable[[], Mapping[str, int]],
+    ) -> None:
+        self.node_id = node_id
+        self._links = links
+        self._dispatch = dispatch
+        self._sessions = sessions
+        self._trail = trail
+        self._audit_files = audit_files
+        self._expiries = expiries
+        self._verifying = asyncio.Lock()
+        self.workers = WorkerPool(2, job_seconds_max=AUDIT_SECONDS, niceness=NICENESS)
+        """The console has its own processes, so that no producer waits for a search."""
+
+    async def ask(self, node_id: int, question: Question) -> Any:
+        """The answer in plain values. Raises RivvenError."""
+        if node_id == self.node_id:
+            return await self._answer(question)
+        if self._links is None or node_id < 0:
+            raise RivvenError("no node can answer this now", ErrorCode.BROKER_NOT_AVAILABLE)
+        seconds = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
+        request = msgpack.encode([question])
+        return msgpack.decode(await self._links.call(node_id, Call.CONSOLE, [request], seconds))
+
+    async def serve(self, request: memoryview) -> Buffers:
+        """Answer the console of another node."""
+        (question,) = decoded(request, tuple[Question])
+        return [msgpack.encode(await self._answer(question))]
+
+    async def _answer(self, question: Question) -> Any:
+        if isinstance(question, KafkaCall):
+            return await self._kafka(question)
+        if isinstance(question, ListExpiries):
+            return self._expiries()
+        if isinstance(question, EndSession):
+            return self._sessions.kill(question.id, question.reason)
+        if isinstance(question, ListSessions):
+            found, position = await paged(self._sessions.all(), _session_key, ListQuery(**question.query))
+            return {"items": [session_info(session).model_dump() for session in found], **position}
+        if self._audit_files is None:
+            raise RivvenError("this node keeps no audit file; see audit.output", ErrorCode.RESOURCE_NOT_FOUND)
+        path, keys = self._audit_files
+        if isinstance(question, SearchAudit):
+            await self._trail.stored_head()
+            wanted = msgpack.encode(question.wanted)
+            return await self.workers.run(
+                "search_trail", path, wanted, question.text, question.limit, question.cursor
+            )
+        if self._verifying.locked():
+            raise RivvenError("the trail is being verified already", ErrorCode.THROTTLING_QUOTA_EXCEEDED)
+        async with self._verifying:
+            head = await self._trail.stored_head()
+            return await self.workers.run("verify_trail", path, keys, head.hash)
+
+    async def _kafka(self, call: KafkaCall) -> tuple[bytes, int]:
+        """Serve the frame as a connection would, so that it is authorised, charged and audited here."""
+        if peek_request_header(call.frame)[0] not in VERSIONS:
+            raise InvalidRequest("a console does not make this request")
+        while self._dispatch.holds_back((room := asyncio.Event()).set):
+            await room.wait()
+        subject = call.subject
+        listener = ListenerInfo(subject.listener, subject.tls, False, "", 0)
+        session = Session(listener, subject.host, None, subject=subject)
+        session.id = call.request_id
+        throttles = [0]
+        pending = self._dispatch.serve(
+            session, memoryview(call.frame), lambda _answer: None, throttles.append, lambda: None
+        )
+        assert pending is not None, "only a Produce is answered by callback"
+        buffers, lease = await pending()
+        try:
+            return b"".join(buffers or ()), max(throttles)
+        finally:
+            if lease is not None:
+                lease.release()
+
+
+def _session_key(session: LiveSession) -> str:
+    subject = session.subject
+    assert subject is not None
+    return f"{subject.principal} {subject.host} {subject.client_id} {session.id:0>12}"

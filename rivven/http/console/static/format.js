@@ -1,0 +1,53 @@
+// Numbers, times and bytes as people read them.
+
+export const UNKNOWN = "–";
+export const DAY = 86_400_000;
+
+export const count = (value) => value?.toLocaleString("en", { maximumFractionDigits: 1 }) ?? UNKNOWN;
+export const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const words = (text) => text.split(/[\s,]+/).filter(Boolean);
+export const lines = (text) => text.split("\n").map((line) => line.trim()).filter(Boolean);
+
+export function size(bytes) {
+  if (bytes == null) return UNKNOWN;
+  const power = Math.min(5, Math.floor(Math.log2(bytes || 1) / 10));
+  return `${count(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+}
+
+export function duration(ms, round = (value) => Math.round(value * 10) / 10) {
+  const units = [[DAY, "day"], [3_600_000, "hour"], [60_000, "minute"]];
+  const [length, unit] = units.find(([length]) => ms >= length) ?? [1000, "second"];
+  return counted(round(ms / length), unit);
+}
+
+export function relative(ms) {
+  const ahead = ms - Date.now();
+  if (ahead < 0 && ahead > -5000) return "just now";
+  return ahead < 0 ? `${duration(-ahead, Math.round)} ago` : `in ${duration(ahead, Math.round)}`;
+}
+
+// The Swedish format is that of ISO 8601, in the browser's time zone.
+export const time = (at) => (at == null || at < 0 ? UNKNOWN : new Date(at).toLocaleString("sv"));
+
+export function retention(settings) {
+  if (!settings) return UNKNOWN;
+  const value = Object.fromEntries(settings.map(({ name, value }) => [name, value]));
+  const [policy, ms, bytes] = [value["cleanup.policy"], +value["retention.ms"], +value["retention.bytes"]];
+  const limits = policy.includes("delete") ? [ms >= 0 && duration(ms), bytes >= 0 && size(bytes)] : [];
+  return [policy.includes("compact") && "compacted", ...limits].filter(Boolean).join(", ") || "for ever";
+}
+
+export const messageCount = ({ start, end }) => (start == null || end == null ? UNKNOWN : count(end - start));
+
+// Returns a function that measures the messages per second of a topic since it last saw that topic.
+export function rateMeter() {
+  const seen = new Map();
+  return ({ name, end }) => {
+    const [last, now] = [seen.get(name), performance.now()];
+    if (last && now - last.now < 1000) return last.rate;
+    const known = last?.end != null && end != null && end >= last.end;
+    const rate = known ? `${count(((end - last.end) * 1000) / (now - last.now))}/s` : UNKNOWN;
+    seen.set(name, { now, end, rate });
+    return rate;
+  };
+}

@@ -1,0 +1,89 @@
+// Forms and dialogs.
+
+import { busy, button, copyable, detail, fill, h, notice } from "./elements.js";
+
+export const ACTIONS = ["consume", "produce", "join", "describe", "create", "delete", "alter", "admin"];
+
+export function field(label, name, { hint, rows, ...given } = {}) {
+  const attributes = { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...given };
+  const input = rows ? h("textarea", { ...attributes, rows }, given.value) : h("input", attributes);
+  return h("label", {}, h("span", {}, label), input, detail(hint));
+}
+
+// An option is a value or [value, text].
+export function choice(label, name, options, chosen) {
+  const option = ([value, text = value]) => h("option", { value, selected: `${value}` === `${chosen}` }, text);
+  return h("label", {}, h("span", {}, label), h("select", { name }, options.map((each) => option([each].flat()))));
+}
+
+export const actionChoice = (chosen) => choice("Action", "action", [...new Set([...ACTIONS, chosen ?? ACTIONS[0]])], chosen);
+export const checkbox = (label, name, checked) => h("label.check", {}, h("input", { type: "checkbox", name, checked: !!checked }), label);
+export const submit = (text, style = "primary") => h(`button.${style}`, { type: "submit" }, text);
+export const valuesOf = (form) => Object.fromEntries(new FormData(form));
+export const nodeChoice = ({ me, query }) => me.nodes.length > 1 && choice("Node", "node", me.nodes, query.node ?? me.node);
+export const searchField = ({ query }, placeholder) => field("Search", "text", { type: "search", placeholder, value: query.text });
+
+// A field that is not shown is neither checked nor sent.
+export function showField(label, shown) {
+  label.hidden = label.control.disabled = !shown;
+}
+
+export function form(style, action, ...children) {
+  const problem = h("div.problem", {});
+  const onsubmit = (event) => {
+    event.preventDefault();
+    fill(problem);
+    busy(element, () => action(valuesOf(element)), (error) => fill(problem, notice("bad", error.message)));
+  };
+  const element = h(`form.${style}`, { onsubmit }, children, problem);
+  return element;
+}
+
+// Fields that narrow a list while somebody types. Their values are kept in the address.
+export function filters(page, list, ...fields) {
+  let timer;
+  const apply = () => {
+    page.remember({ ...Object.fromEntries([...element.elements].map(({ name }) => [name, ""])), ...valuesOf(element) });
+    list.restart();
+  };
+  const element = form("toolbar", apply, fields);
+  element.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(apply, 200);
+  });
+  return element;
+}
+
+// `content` gets the function that closes the dialog. The promise has the value given to that function.
+function dialog(style, title, content) {
+  return new Promise((resolve) => {
+    const close = (result) => {
+      element.close();
+      element.remove();
+      resolve(result);
+    };
+    const element = h(`dialog.${style}`, { "aria-label": title, onclose: () => close() }, h("h2", {}, title), content(close));
+    document.body.append(element);
+    element.showModal();
+  });
+}
+
+export function show(title, ...content) {
+  return dialog("wide", title, (close) => [content, h("footer", {}, button("Close", close))]);
+}
+
+// It stays open when the session ends, which a new password of one's own causes.
+export function showSecret(title, secret) {
+  const warning = h("p", {}, "Copy it now. It is not stored and cannot be shown again.");
+  return dialog("secret", title, (close) => [warning, copyable(secret), h("footer", {}, button("Done", close, "primary"))]);
+}
+
+// Asks before `action` runs. The promise has its result or true, and undefined if it was cancelled.
+export function ask(title, content, verb, action, style = "primary") {
+  return dialog("", title, (close) => {
+    const footer = h("footer", {}, button("Cancel", close), submit(verb, style));
+    return form("stack", async (values) => close((await action(values)) ?? true), content, footer);
+  });
+}
+
+export const confirm = (title, text, verb, action) => ask(title, h("p", {}, text), verb, action, "danger");

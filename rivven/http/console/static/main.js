@@ -1,0 +1,111 @@
+// The frame around the pages: the login, navigation and theme. A page is loaded when it is first opened.
+
+import { get, hasSession, logOut } from "./api.js";
+import { button, detail, fill, h, href, link, notice } from "./elements.js";
+import { failure } from "./views.js";
+
+const MENU = {
+  Data: { topics: "Topics", groups: "Consumer groups", brokers: "Brokers" },
+  Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective rights", denials: "Why denied?" },
+  Security: { sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys" },
+};
+const TITLES = new Map(Object.values(MENU).flatMap(Object.entries));
+const PARENTS = new Map([["topic", "topics"], ["group", "groups"], ["role", "roles"]]);
+const NEED_DESCRIBE = ["brokers", "users", "acls", "roles", "sessions", "audit", "keys"];
+
+const app = document.getElementById("app");
+const root = document.documentElement;
+let visit = 0;
+
+function switchTheme() {
+  const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+  localStorage.setItem("theme", (root.dataset.theme = dark ? "light" : "dark"));
+}
+
+function sidebar(me, current) {
+  const entry = ([name, title]) => h("a", { href: href(name), "aria-current": name === current && "page" }, title);
+  const allowed = ([name]) => me.may.includes("DESCRIBE") || !NEED_DESCRIBE.includes(name);
+  const groups = Object.entries(MENU).map(([title, pages]) => [h("p", {}, title), Object.entries(pages).filter(allowed).map(entry)]);
+  const menu = button("Menu", () => (menu.ariaExpanded = aside.classList.toggle("open")), "menu");
+  menu.ariaExpanded = false;
+  const aside = h("aside", {},
+    button("Skip to content", () => document.querySelector("h1")?.focus(), "skip"),
+    h("div.brand", {}, h("img", { src: "logo.svg", alt: "" }), "Rivven", menu),
+    h("nav", { "aria-label": "Pages" }, groups),
+    h("div.account", {},
+      h("div", {}, h("strong", {}, me.principal.replace(/^user:/, "")), detail(`on node ${me.node}`)),
+      h("div.actions", {}, button("Theme", switchTheme), button("Log out", () => logOut().finally(showLogin)))));
+  return aside;
+}
+
+// What a page gets. Its timers end when another page is opened.
+function pageOf(name, query, me, isOpen) {
+  return {
+    me,
+    query,
+    mayAlter: me.may.includes("ALTER"),
+    remember(values) {
+      if (isOpen()) history.replaceState(null, "", href(name, Object.assign(query, values)));
+    },
+    every(seconds, refresh) {
+      const tick = async () => {
+        if (!isOpen()) return;
+        const reading = document.querySelector("dialog") || !getSelection().isCollapsed;
+        if (!document.hidden && !reading) await refresh();
+        setTimeout(tick, seconds * 1000);
+      };
+      setTimeout(tick, Math.min(seconds, 1.5) * 1000);
+    },
+  };
+}
+
+function leave() {
+  for (const dialog of document.querySelectorAll("dialog:not(.secret)")) dialog.close();
+  const mine = ++visit;
+  return () => mine === visit;
+}
+
+async function showLogin(reason) {
+  leave();
+  fill(app);
+  document.title = "Log in · Rivven";
+  fill(app, (await import("./pages/login.js")).default(reason, navigate));
+  app.querySelector("input")?.focus();
+}
+
+async function navigate() {
+  if (!hasSession()) return showLogin();
+  const isOpen = leave();
+  const [, name = "topics", search] = location.hash.match(/^#\/([^?]+)(.*)/) ?? [];
+  const current = PARENTS.get(name) ?? name;
+  const query = Object.fromEntries(new URLSearchParams(search));
+  let me, content;
+  try {
+    me = await get("/me");
+    content = TITLES.has(current)
+      ? await (await import(`./pages/${name}.js`)).default(pageOf(name, query, me, isOpen))
+      : notice("warn", "There is no such page.");
+  } catch (error) {
+    if (!me && error.status === 403) return showLogin();
+    content = [failure(error), h("div", {}, button("Try again", navigate))];
+  }
+  if (!isOpen()) return;
+  const back = PARENTS.has(name) && h("div.back", {}, link(`← ${TITLES.get(current)}`, current));
+  fill(app, me && sidebar(me, current), h("main", {}, back, content));
+  document.title = [query.name, TITLES.get(current), "Rivven"].filter(Boolean).join(" · ");
+  scrollTo(0, 0);
+  app.querySelector("h1")?.focus();
+}
+
+addEventListener("hashchange", navigate);
+addEventListener("session-ended", () => showLogin("Your session has ended. Log in again."));
+addEventListener("keydown", (event) => {
+  const search = app.querySelector("[type=search]");
+  if (event.key !== "/" || !search || event.target.closest("input, textarea, select, dialog")) return;
+  event.preventDefault();
+  search.focus();
+});
+// A page that never refreshes must not stay on the screen after its session. Other failures do not matter here.
+setInterval(() => hasSession() && get("/me").catch(() => {}), 30_000);
+root.dataset.theme = localStorage.getItem("theme") ?? "";
+navigate();

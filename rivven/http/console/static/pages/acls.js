@@ -1,0 +1,37 @@
+import { get, send } from "../api.js";
+import { badge, code, heading, link } from "../elements.js";
+import { actionChoice, ask, choice, confirm, field, filters, searchField } from "../forms.js";
+import { list } from "../views.js";
+
+export function addRule({ principal, resource, action, pattern } = {}) {
+  const hint = pattern ? "The exact name, or * for all." : "A * at the end makes it a prefix.";
+  const fields = [
+    choice("Effect", "permission", ["allow", "deny"]),
+    field("Who", "principal", { required: true, value: principal, placeholder: "user:alice or group:staff" }),
+    actionChoice(action),
+    field("Resource", "resource", { required: true, value: resource, placeholder: "topic:orders", hint }),
+    field("From address", "host", { required: true, value: "*" }),
+  ];
+  return ask("New rule", fields, "Add rule", (rule) => send("POST", "/acls", { ...rule, pattern }));
+}
+
+function remove({ permission, principal, operation, resource, pattern, rule }) {
+  const text = `${permission} ${operation} on ${resource} (${pattern}) to ${principal}`;
+  return confirm("Remove this rule?", text, "Remove", () => send("DELETE", "/acls", { rule }));
+}
+
+export default function acls(page) {
+  const rows = list((part) => get("/acls", { ...part, text: page.query.text }), [
+    ["Who", ({ principal }) => link(principal, "rights", { principal })],
+    ["Effect", (rule) => badge(rule.permission, rule.permission === "allow" ? "good" : "bad"), "short"],
+    ["Operation", (rule) => rule.operation],
+    ["Resource", (rule) => [code(rule.resource), " ", rule.pattern === "prefixed" && badge("prefix")]],
+    ["From", (rule) => (rule.host === "*" ? "anywhere" : rule.host)],
+    page.mayAlter && ["Actions", (rule) => rows.button("Remove", () => remove(rule)), "buttons"],
+  ], "No rules to show.");
+  return [
+    heading("ACLs", "A rule that denies wins over all that allow.", page.mayAlter && rows.button("New rule", addRule, "primary")),
+    filters(page, rows, searchField(page, "Principal, resource or operation")),
+    rows,
+  ];
+}

@@ -1,0 +1,78 @@
+import { get, send } from "../api.js";
+import { code, figures, fill, h, heading, link, muted, section, table, toast } from "../elements.js";
+import { count, UNKNOWN } from "../format.js";
+import { ask, choice, field, show, showField } from "../forms.js";
+import { list, slice } from "../views.js";
+
+const TARGETS = [
+  ["earliest", "The oldest message"],
+  ["latest", "The end"],
+  ["time", "A time"],
+  ["offset", "An offset"],
+  ["shift", "Forwards or backwards by a number"],
+];
+
+function askForPlan(group) {
+  const target = choice("Move to", "to", TARGETS);
+  const number = field("Number", "value", { type: "number", required: true });
+  const moment = field("Time", "time", { type: "datetime-local", step: 1, required: true });
+  const arrange = () => {
+    showField(number, ["offset", "shift"].includes(target.control.value));
+    showField(moment, target.control.value === "time");
+  };
+  target.addEventListener("change", arrange);
+  arrange();
+  const fields = [choice("Topic", "topic", group.topics), target, number, moment];
+  return ask("Reset offsets", fields, "Preview", async ({ topic, to, value, time }) => {
+    const plan = await get("/group/plan", { group: group.name, topic, to, value: time ? Date.parse(time) : value });
+    return { topic, ...plan };
+  });
+}
+
+async function reset(group) {
+  if (group.state !== "Empty") return show("Reset offsets", h("p", {}, "The group has members. Stop its consumers first."));
+  const plan = await askForPlan(group);
+  if (!plan) return false;
+  const effect = ({ from, to }) => (to < from ? `reads ${count(from - to)} again` : `skips ${count(to - from)}`);
+  const preview = list(async (part) => slice(plan.items, part), [
+    ["Partition", (row) => row.partition],
+    ["From", (row) => count(row.from), "number"],
+    ["To", (row) => count(row.to), "number"],
+    ["Effect", (row) => (row.from == null || row.from === row.to ? UNKNOWN : effect(row))],
+  ], "Nothing would change.");
+  const offsets = Object.fromEntries(plan.items.map((row) => [row.partition, row.to]));
+  return ask(`Reset offsets of ${plan.topic}?`, preview, "Reset", async () => {
+    await send("PUT", "/group/offsets", { group: group.name, topic: plan.topic, offsets });
+    toast("The offsets are reset.");
+  }, "danger");
+}
+
+function members(group) {
+  const columns = [["Client", (row) => row.client_id], ["Host", (row) => row.host.replace(/^\//, "")], ["Member", (row) => code(row.id)]];
+  const more = group.member_count - group.members.length;
+  return section("Members", table(columns, group.members, "No consumer is connected."), more > 0 && muted(`And ${count(more)} more.`));
+}
+
+export default function group(page) {
+  const below = h("div", {});
+  let group;
+  async function load(part) {
+    group = await get("/group", { ...part, group: page.query.name });
+    resetButton.hidden = !group.may.includes("READ") || !group.topics.length;
+    fill(below, group.member_count != null && members(group));
+    const summary = { Lag: count(group.lag), State: group.state, Members: count(group.member_count), Coordinator: `Node ${group.coordinator}` };
+    return { ...group, above: figures(summary) };
+  }
+  const next = ({ topic, partition, committed }) => ({ name: topic, partition, start: "offset", offset: committed });
+  const rows = list(load, [
+    ["Topic", (row) => link(row.topic, "topic", { name: row.topic })],
+    ["Partition", (row) => row.partition, "number"],
+    ["Committed", (row) => link(count(row.committed), "topic", next(row)), "number"],
+    ["End", (row) => count(row.end), "number"],
+    ["Lag", (row) => (row.end == null ? UNKNOWN : count(Math.max(0, row.end - row.committed))), "number"],
+  ], "The group has committed no offsets.");
+  const resetButton = rows.button("Reset offsets", () => reset(group), "primary");
+  resetButton.hidden = true;
+  page.every(5, rows.reload);
+  return [heading(page.query.name, "A committed offset leads to the message that the group reads next.", resetButton), rows, below];
+}

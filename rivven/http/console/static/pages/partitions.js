@@ -1,0 +1,27 @@
+// The partitions of one topic, or of all.
+
+import { get } from "../api.js";
+import { badge, link } from "../elements.js";
+import { count, size, UNKNOWN } from "../format.js";
+import { list } from "../views.js";
+
+function state({ leader, end, replicas, synced }) {
+  if (leader < 0 || end == null) return badge(leader < 0 ? "no leader" : "unavailable", "bad");
+  const behind = replicas.filter((node) => !synced.includes(node));
+  return behind.length ? badge(`behind on ${behind.join(", ")}`, "warn") : badge("in sync", "good");
+}
+
+export default function partitions(page, topic) {
+  const rows = list((part) => get("/partitions", { ...part, topic, text: page.query.text, internal: page.query.internal }), [
+    !topic && ["Topic", (row) => link(row.topic, "topic", { name: row.topic })],
+    ["Partition", (row) => row.partition],
+    ["State", state, "short"],
+    ["Leader", (row) => (row.leader < 0 ? UNKNOWN : row.leader)],
+    ["Replicas", (row) => row.replicas.join(", ")],
+    ["First offset", (row) => count(row.start), "number"],
+    ["Next offset", (row) => count(row.end), "number"],
+    ["Size", (row) => size(row.bytes), "number"],
+  ], "No partitions to show.");
+  page.every(5, rows.reload);
+  return rows;
+}

@@ -1,0 +1,36 @@
+import { get } from "../api.js";
+import { badge, badges, code, facts, heading, muted, notice } from "../elements.js";
+import { field, form, submit } from "../forms.js";
+import { list, slice } from "../views.js";
+
+export const principalOf = (text) => (!text || /^(user|group):/i.test(text) ? text : `user:${text}`);
+
+export default function rights(page) {
+  async function load(part) {
+    const answer = await get("/v1/authz/permissions", { principal: principalOf(page.query.principal) });
+    const listed = (names) => (names.length ? badges(names) : muted("none"));
+    const above = [
+      facts({ Who: answer.principal, Groups: listed(answer.groups), Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
+      answer.not_listed.length > 0 && notice("warn", `These decide too, but cannot be listed: ${answer.not_listed.join(", ")}.`),
+      !answer.complete && notice("warn", "There are more rules than can be listed."),
+    ];
+    return { ...slice(answer.effects, part), above };
+  }
+  const rows = list(load, [
+    ["Resource", (row) => code(row.resource)],
+    ["Effect", (row) => badge(row.effect, row.effect === "allow" ? "good" : "bad"), "short"],
+    ["Operation", (row) => row.operation, "short"],
+    ["From", (row) => (row.host === "*" ? "anywhere" : row.host), "short"],
+    ["Through", (row) => muted(row.via)],
+  ], "No rule or role allows anything.");
+  const lookUp = (values) => {
+    page.remember(values);
+    return rows.restart();
+  };
+  const who = field("Who", "principal", { type: "search", value: page.query.principal, placeholder: "user:alice or group:staff" });
+  return [
+    heading("Effective rights", "What somebody may do, from all rules, roles and groups together."),
+    page.me.may.includes("DESCRIBE") && form("toolbar", lookUp, who, submit("Show")),
+    rows,
+  ];
+}

@@ -1,0 +1,42 @@
+import { get, path, send } from "../api.js";
+import { badges, button, code, heading, href, link, muted, section } from "../elements.js";
+import { ask, confirm, field } from "../forms.js";
+import { list, slice } from "../views.js";
+import { roleBody, roleFields } from "./roles.js";
+
+export default async function role(page) {
+  const { name } = page.query;
+  const route = path`/v1/roles/${name}`;
+  let role = await get(route);
+  const description = new Text(role.description);
+
+  const edit = () => ask(`Edit ${name}`, roleFields(role), "Save", async (values) => {
+    await send("PUT", route, roleBody(values));
+    role = await get(route);
+    description.data = role.description;
+  });
+  const remove = () => confirm(`Delete ${name}?`, "Its members lose its permissions.", "Delete", async () => {
+    await send("DELETE", route);
+    location.hash = href("roles");
+  });
+  const grant = () => ask(`Grant ${name}`, field("To", "member", { required: true, placeholder: "user:alice or group:staff" }), "Grant",
+    ({ member }) => send("POST", `${route}/members`, { members: [member] }));
+  const revoke = ({ member }) => confirm(`Revoke ${name}?`, `${member} loses its permissions.`, "Revoke",
+    () => send("DELETE", route + path`/members/${member}`));
+
+  const permissions = list(async (part) => slice(role.permissions, part), [
+    ["Resource", (permission) => code(permission.resource)],
+    ["Actions", (permission) => badges(permission.actions)],
+  ], "It allows nothing.");
+  const members = list((part) => get(`${route}/members`, part), [
+    ["Member", ({ member }) => link(member, "rights", { principal: member })],
+    ["Source", (row) => muted(row.source === "metadata" ? "granted" : row.where || row.source)],
+    page.mayAlter && ["Actions", (row) => row.source === "metadata" && members.button("Revoke", () => revoke(row)), "buttons"],
+  ], "Nobody has this role.");
+  const changes = role.source === "metadata" && [button("Delete", remove), permissions.button("Edit", edit)];
+  return [
+    heading(name, description, page.mayAlter && [changes, members.button("Grant", grant, "primary")]),
+    section("Permissions", permissions),
+    section("Members", members),
+  ];
+}

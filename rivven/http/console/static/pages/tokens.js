@@ -1,0 +1,57 @@
+import { get, path, send } from "../api.js";
+import { badge, badges, detail, heading, muted, when } from "../elements.js";
+import { DAY, lines, words } from "../format.js";
+import { ask, confirm, field, showSecret } from "../forms.js";
+import { list } from "../views.js";
+
+async function revealed(made) {
+  if (made) await showSecret(`Token ${made.info.name}`, made.token);
+  return made;
+}
+
+function create() {
+  const fields = [
+    field("Name", "name", { required: true }),
+    field("Owner", "owner", { placeholder: "Yourself", hint: "The user as whom the token acts." }),
+    field("Days until it expires", "days", { type: "number", min: 1, value: 30, required: true }),
+    field("Scope", "scope", { rows: 2, placeholder: "topic:orders-*:produce", hint: "One on each line. Without any, it may do what its owner may." }),
+    field("Networks", "networks", { placeholder: "Everywhere", hint: "For example 10.0.0.0/8." }),
+  ];
+  const save = ({ name, owner, days, scope, networks }) => send("POST", "/v1/tokens", {
+    name,
+    owner: owner ? `User:${owner.replace(/^user:/i, "")}` : null,
+    ttl_ms: days * DAY,
+    scope: scope.trim() ? lines(scope) : null,
+    allowed_cidrs: words(networks),
+  });
+  return ask("New token", fields, "Create", save).then(revealed);
+}
+
+function rotate({ id, name }) {
+  const overlap = field("Minutes for which the old secret still works", "minutes", { type: "number", min: 0, value: 0 });
+  const save = ({ minutes }) => send("POST", path`/v1/tokens/${id}/rotate`, { overlap_ms: minutes * 60_000 });
+  return ask(`New secret for ${name}`, overlap, "Rotate", save).then(revealed);
+}
+
+const revoke = ({ id, name }) =>
+  confirm(`Revoke ${name}?`, "Its sessions end. This cannot be undone.", "Revoke", () => send("DELETE", path`/v1/tokens/${id}`));
+
+export default function tokens({ me }) {
+  async function load(part) {
+    const answer = await get("/v1/tokens", part);
+    const { managed } = await get("/token-owners", { owners: [...new Set(answer.items.map((token) => token.owner))] });
+    return { ...answer, items: answer.items.map((token) => ({ ...token, managed: managed.includes(token.owner) })) };
+  }
+  const actions = (token) => [rows.button("Rotate", () => rotate(token)), rows.button("Revoke", () => revoke(token))];
+  const rows = list(load, [
+    ["Token", (token) => [token.name, detail(token.id)]],
+    ["Owner", (token) => token.owner.replace(/^User:/, "")],
+    ["State", (token) => badge(token.state, token.state === "active" ? "good" : "bad"), "short"],
+    ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
+    ["Expires", (token) => when(token.expires_at_ms), "short"],
+    ["Last used", (token) => [when(token.last_used_at_ms), detail(token.last_used_from)], "short"],
+    me.manages_tokens && ["Actions", (token) => token.managed && token.state === "active" && actions(token), "buttons"],
+  ], "No tokens to show.");
+  const summary = "A token lets a program act as its owner, with the same rights or fewer.";
+  return [heading("Tokens", summary, me.manages_tokens && rows.button("New token", create, "primary")), rows];
+}

@@ -1,0 +1,51 @@
+import { get, path, send } from "../api.js";
+import { badge, badges, heading, link, muted } from "../elements.js";
+import { lines } from "../format.js";
+import { ask, checkbox, confirm, field, showSecret } from "../forms.js";
+import { list } from "../views.js";
+
+const passwordField = () =>
+  field("Password", "password", { type: "password", autocomplete: "new-password", hint: "Leave it empty to get a random one." });
+const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value: groups.join("\n"), hint: "One on each line." });
+
+async function revealed(made) {
+  if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
+  return made;
+}
+
+function create() {
+  const save = ({ name, password, groups }) => send("POST", "/v1/users", { name, password: password || null, groups: lines(groups) });
+  return ask("New user", [field("Name", "name", { required: true }), passwordField(), groupsField()], "Create", save).then(revealed);
+}
+
+function edit(user) {
+  const save = ({ enabled, groups }) => send("PATCH", path`/v1/users/${user.name}`, {
+    enabled: !!enabled === user.enabled ? null : !!enabled,
+    add_groups: lines(groups).filter((group) => !user.groups.includes(group)),
+    remove_groups: user.groups.filter((group) => !lines(groups).includes(group)),
+  });
+  return ask(`Edit ${user.name}`, [groupsField(user.groups), checkbox("May log in", "enabled", user.enabled)], "Save", save);
+}
+
+function replacePassword({ name }) {
+  const save = ({ password }) => send("PUT", path`/v1/users/${name}/password`, { password: password || null });
+  return ask(`New password for ${name}`, [muted("The user's sessions end."), passwordField()], "Replace", save).then(revealed);
+}
+
+const remove = ({ name }) => confirm(`Delete ${name}?`, "The user's sessions end.", "Delete", () => send("DELETE", path`/v1/users/${name}`));
+
+export default function users(page) {
+  const actions = (user) => [
+    rows.button("Edit", () => edit(user)),
+    rows.button("Password", () => replacePassword(user)),
+    rows.button("Delete", () => remove(user)),
+  ];
+  const rows = list((part) => get("/v1/users", part), [
+    ["User", (user) => link(user.name, "rights", { principal: `user:${user.name}` })],
+    ["State", (user) => [user.enabled ? badge("enabled", "good") : badge("disabled", "bad"), user.super_user && badge("super user", "warn")]],
+    ["Groups", (user) => badges(user.groups)],
+    ["Mechanisms", (user) => muted(Object.keys(user.mechanisms).join(", "))],
+    page.mayAlter && ["Actions", (user) => (user.source === "file" ? muted("in the users file") : actions(user)), "buttons"],
+  ], "No users.");
+  return [heading("Users", "Open a user to see their effective rights.", page.mayAlter && rows.button("New user", create, "primary")), rows];
+}

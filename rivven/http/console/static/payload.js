@@ -1,0 +1,53 @@
+// The key, value or header of a message as JSON, text or hex. A field has `size`, and `data` in base64.
+
+export const bytesOf = (field) => Uint8Array.from(atob(field.data), (character) => character.charCodeAt(0));
+
+const hexOf = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+
+// A field may be cut in the middle of a character, which `stream` tolerates.
+export function asText(field, fatal = false) {
+  const bytes = bytesOf(field);
+  return new TextDecoder("utf-8", { fatal, ignoreBOM: true }).decode(bytes, { stream: bytes.length < field.size });
+}
+
+export function isText(field) {
+  try {
+    return !/[\0-\x08\x0e-\x1f]/.test(asText(field, true));
+  } catch {
+    return false;
+  }
+}
+
+export const oneLine = (field) => (isText(field) ? asText(field) : `0x ${hexOf(bytesOf(field))}`);
+
+export function asHex(field) {
+  const [bytes, rows] = [bytesOf(field), []];
+  for (let at = 0; at < bytes.length; at += 16) {
+    const row = bytes.subarray(at, at + 16);
+    const letters = String.fromCharCode(...row).replace(/[^ -~]/g, ".");
+    rows.push(`${at.toString(16).padStart(6, "0")}  ${hexOf(row).padEnd(47)}  ${letters}`);
+  }
+  return rows.join("\n");
+}
+
+// Returns null if it is not JSON. It indents the text itself, because parsing would round large numbers.
+export function asJson(field) {
+  try {
+    JSON.parse(asText(field, true));
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const newLine = () => `\n${"  ".repeat(Math.min(depth, 20))}`;
+  return asText(field).replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") {
+      depth += 1;
+      return token + newLine();
+    }
+    if (token === "}" || token === "]") {
+      depth -= 1;
+      return newLine() + token;
+    }
+    return { ",": `,${newLine()}`, ":": ": " }[token] ?? token.trim();
+  });
+}

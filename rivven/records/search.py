@@ -1,0 +1,150 @@
+"""Finds messages in fetched batches, for people to look at. Pure; it runs in a worker process."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, NamedTuple
+
+from rivven.records.batch import BatchHeader, batch_body, batch_spans, crc_matches, iterate_batches
+from rivven.records.record import RecordSpan, read_varint
+from rivven.records.unreadable import RecordsUnreadable
+
+STEP_BYTES = 4 << 20
+"""No further batch is opened after this many decompressed bytes."""
+
+PREVIEW_BYTES = 256
+WHOLE_BYTES_MAX = 1 << 20
+HEADERS_MAX = 100
+HEADER_BYTES_MAX = 1 << 10
+
+Batch = tuple[int, BatchHeader]
+
+
+class Wanted(NamedTuple):
+    """At most `limit` messages from `low` to before `high`. In `text`, the case of ASCII is ignored."""
+
+    low: int
+    high: int
+    backwards: bool
+    limit: int
+    key: bytes | None
+    text: bytes
+    whole: bool
+
+
+class Found(NamedTuple):
+    """The messages, and the offsets that are left to search."""
+
+    messages: list[dict[str, Any]]
+    low: int
+    high: int
+    short_by: int = 0
+    """A search backwards cannot begin, because the batches end this many offsets before `high`."""
+    searched: int = 0
+    unreadable: int = 0
+    stored_bytes: int = 0
+    inflated_bytes: int = 0
+
+
+def search_batches(
+    data: bytes, start: int, aborted: list[tuple[int, int]], wanted: tuple[Any, ...]
+) -> tuple[Any, ...]:
+    """Search the answer to a fetch from `start`. `aborted` has first offsets and producer ids."""
+    return tuple(_search(data, start, aborted, Wanted(*wanted)))
+
+
+def _search(data: bytes, start: int, aborted: list[tuple[int, int]], wanted: Wanted) -> Found:
+    fetched = list(iterate_batches(data))
+    end = fetched[-1][1].last_offset + 1 if fetched else wanted.high
+    if wanted.backwards and end < wanted.high:
+        return Found([], wanted.low, wanted.high, short_by=wanted.high - end)
+    fetched = [batch for batch in fetched if batch[1].base_offset < wanted.high]
+    batches = list(_committed(fetched, aborted))
+    edge = end
+    if wanted.backwards:
+        batches.reverse()
+        edge = min(start, fetched[0][1].base_offset) if fetched else start
+    messages: list[dict[str, Any]] = []
+    searched = unreadable = inflated = 0
+    for position, header in batches:
+        try:
+            if not crc_matches(data, position, header):
+                raise RecordsUnreadable("the checksum is wrong")
+            body = batch_body(data, position, header)
+            inflated += len(body)
+            spans, room = _matching(header, body, wanted), wanted.limit - len(messages)
+            chosen = reversed(deque(spans, room)) if wanted.backwards else islice(spans, room)
+            messages += [_shown(header, body, span, wanted.whole) for span in chosen]
+        except RecordsUnreadable:
+            unreadable += header.record_count
+            inflated += STEP_BYTES  # It may have failed only at the limit of decompression.
+        first, last = max(header.base_offset, wanted.low), min(header.last_offset, wanted.high - 1)
+        if full := len(messages) == wanted.limit:
+            offset = messages[-1]["offset"]
+            first, last = (offset, last) if wanted.backwards else (first, offset)
+        searched += min(header.record_count, last - first + 1)
+        if full or inflated >= STEP_BYTES:
+            edge = first if wanted.backwards else last + 1
+            break
+    low, high = (wanted.low, edge) if wanted.backwards else (edge, wanted.high)
+    stored = sum(header.size_bytes for _, header in fetched)
+    return Found(messages, low, high, 0, searched, unreadable, stored, inflated)
+
+
+def _committed(batches: list[Batch], aborted: list[tuple[int, int]]) -> Iterator[Batch]:
+    """Leave out markers and aborted transactions. A transaction lasts until its producer's next marker."""
+    coming, aborting = deque(sorted(aborted)), set[int]()
+    for position, header in batches:
+        while coming and coming[0][0] <= header.last_offset:
+            aborting.add(coming.popleft()[1])
+        if header.is_control:
+            aborting.discard(header.producer_id)
+        elif header.record_count and not (header.is_transactional and header.producer_id in aborting):
+            yield position, header
+
+
+def _matching(header: BatchHeader, body: bytes, wanted: Wanted) -> Iterator[RecordSpan]:
+    key, text = wanted.key, wanted.text.lower()
+    lower = body.lower() if text else body
+    if text not in lower or (key or b"") not in body:
+        return
+    for span in batch_spans(header, body):
+        if not wanted.low <= header.base_offset + span.offset_delta < wanted.high:
+            continue
+        if key is not None and (span.key_start < 0 or body[span.key_start : span.key_end] != key):
+            continue
+        if not text or any(at >= 0 and lower.find(text, at, end) >= 0 for at, end in _fields(body, span)):
+            yield span
+
+
+def _fields(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
+    """Where the key, the value, and each header's name and value lie. A null field starts at -1."""
+    yield span.key_start, span.key_end
+    yield span.value_start, span.value_end
+    count, position = read_varint(body, span.value_end)
+    for _ in range(2 * count):
+        length, start = read_varint(body, position)
+        position = start + max(length, 0)
+        yield (start if length >= 0 else -1), position
+
+
+def _shown(header: BatchHeader, body: bytes, span: RecordSpan, whole: bool) -> dict[str, Any]:
+    fields = _fields(body, span)
+
+    def take(limit: int) -> dict[str, Any] | None:
+        start, end = next(fields)
+        return None if start < 0 else {"size": end - start, "data": body[start : min(end, start + limit)]}
+
+    limit, (count, _) = WHOLE_BYTES_MAX if whole else PREVIEW_BYTES, read_varint(body, span.value_end)
+    created = header.base_timestamp + span.timestamp_delta
+    headers = min(count, HEADERS_MAX) if whole else 0
+    return {
+        "offset": header.base_offset + span.offset_delta,
+        "timestamp": header.max_timestamp if header.log_append_time else created,
+        "key": take(limit),
+        "value": take(limit),
+        "header_count": count,
+        "headers": [(take(HEADER_BYTES_MAX), take(HEADER_BYTES_MAX)) for _ in range(headers)],
+    }

@@ -1,0 +1,58 @@
+"""One node's console shows and changes what other nodes lead."""
+
+from __future__ import annotations
+
+import pytest
+
+from rivven.types import Operation, ResourceType
+from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
+from tests.shipped import trail
+from tests.shipped.cluster import ShippedCluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def test_the_console_of_one_node_covers_the_cluster(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
+        cluster.wait_whole()
+        topic, until = cluster.create_topic(replicas=[[1], [2], [3]]), cluster.until
+        for index in range(3):
+            with cluster.client(cluster.leader(topic, index)) as client:
+                client.produced(topic, b"a", b"b", partition=index, timestamps=[index + 1, index + 4])
+        with cluster.client(2) as client:
+            account = client.create_user()
+            client.allow(account.user, Operation.READ, ResourceType.TOPIC, topic)
+        admin, reader = Visitor(web_of(cluster[2])), Visitor(web_of(cluster[2]).as_user(account))
+        until(lambda: admin.get(f"/topics/{topic}")["end"] == 6 and admin.get(f"/topics/{topic}")["bytes"])
+
+        until(lambda: len(reader.ask("POST", f"/topics/{topic}/search").json.get("items", ())) == 6)
+        assert reader.found(topic) == [(2, 1), (1, 1), (0, 1), (2, 0), (1, 0), (0, 0)]
+        (event, *_) = admin.get("/audit", node=3, text='"consume"', principal=f"user:{account.user}")["items"]
+        assert event in trail.events(cluster[3]) and event["listener"] == "admin"
+        assert admin.get("/audit/verification", node=3)["findings"] == []
+        assert "server.tls.cert_path" in admin.get("/expiries", node=3)["ends"]
+
+        for group in "abcd":  # There is one in each partition of the offsets.
+            reset = {"group": group, "topic": topic, "offsets": {0: 0, 1: 1, 2: 1}}
+            until(lambda reset=reset: admin.ask("PUT", "/group/offsets", **reset).status == 204)
+        until(lambda: [group["lag"] for group in admin.get("/groups")["items"]] == [4] * 4)
+        until(
+            lambda: any(
+                admin.ask("GET", "/group", group=name).json.get("coordinator", 2) != 2 for name in "abcd"
+            )
+        )
+
+        elsewhere = Visitor(web_of(cluster[3]).as_user(account))
+        assert elsewhere.cookie["Cookie"].partition("=")[0] != reader.cookie["Cookie"].partition("=")[0]
+        (session,) = admin.get("/sessions", node=3, text=account.user)["items"]
+        admin.do("DELETE", f"/sessions/{session['id']}", node=3)
+        assert (elsewhere.ask("GET", "/me").status, reader.ask("GET", "/me").status) == (401, 200)
+        until(lambda: web_of(cluster[1]).ask("DELETE", f"/v1/users/{account.user}").status in (204, 404))
+        until(lambda: reader.ask("GET", "/me").status == 401)
+
+        cluster[3].kill()
+        until(lambda: list(admin.do("POST", f"/topics/{topic}/search")["unavailable"]) == ["2"])
+        until(lambda: [row["end"] for row in admin.get("/partitions", topic=topic)["items"]] == [2, 2, None])
+        assert admin.get(f"/topics/{topic}")["end"] is None
+        assert admin.ask("GET", "/sessions", node=3).status == 503

@@ -1,0 +1,410 @@
+"""The console in Chromium. With RIVVEN_SCREENSHOTS=docs/console, the test of each page writes its picture."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer
+
+from rivven.records.batch import Record, build_batch
+from tests.architecture.source import ROOT
+from tests.conformance.client import Client, now_ms
+from tests.conformance.encrypted import encryption
+from tests.conformance.web import web_of
+from tests.console.shop import PASSWORD, open_shop
+from tests.console.visitor import Visitor
+from tests.shipped import trail
+from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
+from tests.shipped.browser import CHROMIUM, Browser
+from tests.shipped.connection import Account
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.interop,
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+]
+
+SCREENSHOTS = os.environ.get("RIVVEN_SCREENSHOTS")
+HOSTILE = '"><img src=x onerror=window.hacked=1><script>window.hacked=1</script>'
+
+# The name of the picture, the address, and what the page must say.
+PAGES = {
+    "topics": ("topics", "clickstream 6 4,800", "KiB", "0/s", "30 days", "cleanup.policy=compact"),
+    "messages": ("topic?name=orders", '{"id": 7599', "50 messages", "0/s"),
+    "settings": ("topic?name=orders&tab=settings", "2592000000 this topic"),
+    "groups": ("groups", "analytics", "1,728", "Stable"),
+    "group": ("group?name=billing", "orders 2 173 200 27"),
+    "brokers": ("brokers", "Healthy", "SASL_SSL", "orders 2 in sync"),
+    "users": ("users", "alice enabled analysts"),
+    "tokens": ("tokens", "checkout-prod", "topic:orders:produce", "in 21 days"),
+    "acls": ("acls", "Group:analysts deny READ topic:payments"),
+    "roles": ("roles", "Reads the clicks", "built-in"),
+    "role": ("role?name=analyst", "topic:clickstream", "group:analysts"),
+    "rights": ("rights?principal=alice", "topic:clickstream allow", "topic:payments deny"),
+    "denials": ("denials?principal=alice&action=consume&resource=topic:inventory", "rivven acl add", "Why?"),
+    "sessions": ("sessions", "warehouse-1", "rivven-console"),
+    "audit": ("audit?event_type=*_*", "user:admin token_change"),
+    "expiry": ("expiry", "server.tls.cert_path", "Encryption key in 90 days", "Token in 5 days"),
+    "keys": ("keys", "current", "orders encrypted"),
+}
+
+
+class Console(Browser):
+    url = user = ""
+
+    def go(self, address):
+        self.run(f"""document.querySelector("main")?.remove();
+            history.pushState(null, "", {json.dumps(f"#/{address}")});
+            dispatchEvent(new Event("hashchange"))""")
+        self.settle()
+
+    def settle(self):
+        self.until("!!document.querySelector('main') && !document.querySelector('.view[aria-busy]')")
+
+    def log_out(self):
+        self.go("tokens")
+        if "Log out" in self.text():
+            self.click("Log out")
+        self.sees("Log in")
+        self.user = ""
+
+    def log_in(self, account):
+        if self.user != account.user:
+            self.log_out()
+            self.press(account.user, "Tab", account.password, "Enter")
+            self.sees("Log out")
+            self.user = account.user
+
+    def submit(self, button, **values):
+        """Fill in the open dialog, and wait until it is gone."""
+        self.until("!!(window.asked = document.querySelector('dialog[open]'))")
+        self.enter(**values)
+        self.click(button)
+        self.until("!asked.isConnected")
+
+    def secret(self):
+        self.sees("Copy it now")
+        (secret,) = self.texts("dialog code")
+        self.click("Done")
+        return secret
+
+    def picture(self, name):
+        assert f"(console/{name}.png)" in (ROOT / "docs/console.md").read_text()
+        if SCREENSHOTS:
+            small = subprocess.check_output(
+                ["pngquant", "--nofs", "--speed=1", "64", "-"], input=self.screenshot()
+            )
+            Path(SCREENSHOTS, f"{name}.png").write_bytes(small)
+
+    def fits(self):
+        """Whether nothing has to be scrolled sideways."""
+        return self.run(
+            "[...document.querySelectorAll('html, .table, dialog')]"
+            ".every((e) => e.scrollWidth <= e.clientWidth)"
+        )
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    extra = {"storage": encryption(key_rotation_days=90)}
+    with ShippedBroker(tmp_path_factory.mktemp("shop"), settings=NO_RETENTION_CHECK, extra=extra) as broker:
+        yield broker
+    assert "Traceback" not in broker.logged(), broker.tail()
+
+
+@pytest.fixture(scope="module")
+def kafka(broker):
+    settings = broker.connection().librdkafka(
+        group_id="warehouse", client_id="warehouse-1", max_poll_interval_ms=3_600_000
+    )
+    with Client(broker.connection()) as client, closing(Consumer(settings)) as consumer:
+        open_shop(broker, client)
+        consumer.subscribe(["inventory"])
+        while not consumer.assignment():
+            consumer.poll(0.05)
+        yield client
+
+
+@pytest.fixture(scope="module")
+def browser(broker, kafka, tmp_path_factory):
+    with Console(tmp_path_factory.mktemp("chromium"), broker.pki.certificate) as browser:
+        browser.url = f"{broker.admin_url()}/console"
+        browser.open(browser.url)
+        browser.sees("Log in")
+        yield browser
+
+
+@pytest.fixture
+def console(browser, broker):
+    browser.errors.clear()
+    browser.screen()
+    browser.log_in(broker.admin)
+    yield browser
+    assert not browser.errors
+    # The date field's icon is a data URL of the browser's own.
+    assert not [url for url in browser.requests if not url.startswith((browser.url, "data:"))]
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_each_page(console, name):
+    address, *expected = PAGES[name]
+    console.go(address)
+    console.sees(*expected)
+    if name == "audit":
+        console.click("Verify")
+        console.sees("The trail of node 1 is intact.")
+    assert not console.texts(".notice.bad, .notice.warn") and console.fits()
+    assert not [word for word in ("undefined", "NaN", "[object") if word in console.text()]
+    console.picture(name)
+    console.screen(360)
+    assert console.fits()
+
+
+def test_dark_and_narrow(console):
+    background = "getComputedStyle(document.body).backgroundColor"
+    light = console.run(background)
+    console.screen(scheme="dark")
+    assert console.run(background) != light
+    console.go("topic?name=orders")
+    console.click("199")
+    console.sees('"status": "refunded",', "source web")
+    console.picture("dark")
+    console.screen(360, scheme="dark")
+    assert console.fits()
+    console.click("Close")
+    console.click("Menu")
+    console.click("Theme")
+    assert console.run(background) == light
+    console.click("Topics")
+    console.sees("clickstream")
+    console.picture("narrow")
+
+
+def test_the_keyboard_is_enough(console):
+    console.go("topics")
+    console.press("/", "dead", "Enter")
+    console.loses("clickstream")
+    console.press("Tab", "Tab")
+    console.sees("0/s")  # The table has refreshed itself, and the focus must have stayed.
+    console.press("Enter")
+    console.sees("7 messages")
+    console.press("/", "Tab", "Tab", "Tab", "Enter")
+    console.sees("Partition 0, offset 6")
+    console.press("Escape")
+    console.until("document.activeElement.textContent === '6'")
+
+
+def test_the_message_browser(console, kafka):
+    topic = kafka.create_topic()
+    values = [b'{"big":9007199254740993,"n":%d}' % n for n in range(60)]
+    times = [1_700_000_000_000 + 1000 * n for n in range(60)]
+    kafka.produced(topic, *values, keys=[b"k%d" % (n % 30) for n in range(60)], timestamps=times)
+
+    def shown(**fields):
+        console.enter(**fields)
+        console.click("Search")
+        console.settle()
+        return [int(offset) for offset in console.texts("button.row")]
+
+    console.go(f"topic?name={topic}")
+    assert shown() == list(range(59, 9, -1))
+    console.click("Load more")
+    console.sees("60 messages")
+    assert shown(start="offset", offset=57) == [57, 58, 59]
+    assert shown(start="time", time="2023-11-14T22:14:18") == [58, 59]
+    assert shown(start="newest", key="k2") == [32, 2]
+    assert shown(key="", text=":41}") == [41]
+    console.click("41")
+    console.sees('"big": 9007199254740993,')
+    console.click("Hex")
+    console.sees("000000 6b 31 31")
+    console.click("Close")
+    console.enter(text="")
+    console.click("Live")
+    console.sees("Live · 50 messages")
+    kafka.produced(topic, b"\xff\x00", None)
+    console.sees("Live · 52 messages", "0x ff 00", "null")
+    while not re.search(r"[1-9]", console.texts(".figures dd")[2]):  # The rate.
+        kafka.produced(topic, b"more")
+        time.sleep(0.2)
+
+
+def test_hostile_names_and_messages_stay_text(console, kafka, broker):
+    raw, topic = HOSTILE.encode(), kafka.create_topic("__proto__")
+    kafka.create_topic("W" * 249)
+    record = Record(0, now_ms(), raw, raw + "\u202e".encode(), [(HOSTILE, raw)])
+    assert kafka.produce(topic, bytes(build_batch([record]))).error_code == 0
+    assert kafka.commit(HOSTILE, topic, 0) == 0
+    # No topic can have such a name, but rules and the audit trail can.
+    with Client(broker.connection(account=Account("alice", PASSWORD))) as alice:
+        assert alice.fetch(HOSTILE, 0).error_code
+    console.go("acls")
+    console.click("New rule")
+    console.submit("Add rule", principal=f"user:{HOSTILE}", resource=f"topic:{HOSTILE}")
+    console.screen(360)
+    for address, link, expected in [
+        ("topics", None, "W" * 249),
+        (f"topic?name={HOSTILE}", None, "There is no such topic."),
+        (f"topic?name={topic}", "0", f"{HOSTILE}\\u202e {HOSTILE} {HOSTILE} Close"),
+        ("groups", HOSTILE, f"{HOSTILE} A committed offset"),
+        ("acls", f"User:{HOSTILE}", f"user:{HOSTILE}"),
+        ("denials", "Why?", f"may not READ on topic:{HOSTILE}"),
+        ("audit?text=onerror", None, f"topic:{HOSTILE}"),
+        ("../api", None, "There is no such page."),
+    ]:
+        console.go(address)
+        if link:
+            console.click(link)
+        console.sees(expected)
+        assert console.fits(), address
+        assert console.run("!window.hacked && !document.querySelector('[onerror], body script')")
+    assert console.run("try { document.body.innerHTML = '<b>' } catch (error) { error.name }") == "TypeError"
+    assert console.run("document.cookie") == ""
+    assert "TrustedHTML" in str(console.errors.pop())
+
+
+def test_a_denial_is_explained_and_fixed(console, broker):
+    console.go("denials")
+    console.click("Why?", row="topic:payments")
+    console.sees("may not READ on topic:payments", "No grant overrides a denial")
+    assert "analysts" in console.texts(".card code")[0]
+    console.click("Why?", row="topic:shipments")
+    console.click("Add this rule")
+    console.submit("Add rule")
+    console.sees("user:alice may READ on topic:shipments")
+    with Client(broker.connection(account=Account("alice", PASSWORD))) as alice:
+        assert alice.fetch("shipments", 0).error_code == 0
+        console.go("acls")
+        console.click("Remove", row="topic:shipments")
+        console.submit("Remove")
+        assert alice.fetch("shipments", 0).error_code
+
+
+def test_a_topic_from_creation_to_deletion(console, kafka):
+    console.go("topics")
+    console.click("New topic")
+    console.submit("Create", name="returns", partitions=52)
+    console.click("partitions")
+    console.click("Next")
+    console.sees("52 of 52")
+    console.click("settings")
+    console.click("Change", row="max.message.bytes")
+    console.submit("Save", value="12345")
+    console.sees("12345 this topic")
+    console.click("Reset")
+    console.submit("Use the default")
+    console.loses("12345")
+    console.click("Delete topic")
+    console.submit("Delete", name="returns")
+    assert kafka.describe_topic("returns").error_code
+
+
+def test_offsets_are_reset_only_without_members(console, kafka, broker):
+    assert kafka.commit("replay", "orders", 150) == 0
+    console.go("group?name=replay")
+    console.click("Reset offsets")
+    console.submit("Preview", to="shift", value=-20)
+    console.sees("reads 20 again")
+    console.submit("Reset")
+    assert kafka.committed("replay", "orders").committed_offset == 130
+    console.go("group?name=warehouse")
+    console.click("Reset offsets")
+    console.sees("warehouse-1", "Stop its consumers first")
+    reset = {"group": "warehouse", "topic": "inventory", "offsets": {0: 0}}
+    assert Visitor(web_of(broker)).ask("PUT", "/group/offsets", **reset).status == 409
+
+
+def test_users_roles_and_sessions_are_managed(console, broker):
+    console.go("users")
+    console.click("New user")
+    console.submit("Create", name="dave")
+    first = console.secret()
+    console.click("Edit", row="dave")
+    console.submit("Save", groups="night")
+    console.click("Password", row="night")
+    console.submit("Replace")
+    account = Account("dave", console.secret())
+    assert account.password != first
+    console.go("roles")
+    console.click("New role")
+    console.submit("Create", name="clerk", permissions="topic:inventory consume")
+    console.click("clerk")
+    console.click("Edit")
+    console.submit("Save", permissions="topic:orders describe, consume")
+    console.click("Grant")
+    console.submit("Grant", member="group:night")
+    with Client(broker.connection(account=account)) as dave:
+        assert dave.fetch("orders", 0).error_code == 0
+        console.click("Revoke")
+        console.submit("Revoke")
+        assert dave.fetch("orders", 0).error_code
+        console.click("Delete")
+        console.submit("Delete")
+        console.click("Sessions")
+        console.click("End", row="dave")
+        console.submit("End session")
+        trail.wait_for(broker, lambda event: (event["principal"], event["action"]) == ("user:dave", "end"))
+    console.go("users")
+    console.click("Delete", row="dave")
+    console.submit("Delete")
+    console.loses("dave")
+
+
+def test_tokens_are_managed(console, broker):
+    console.go("tokens")
+    console.click("New token")
+    console.submit("Create", name="nightly", owner="bob", scope="role:readonly")
+    first = console.secret()
+    console.click("Rotate", row="nightly")
+    console.submit("Rotate")
+    web = web_of(broker).with_token(second := console.secret())
+    assert first != second and web.get("/v1/whoami").json["scope"] == ["role:readonly"]
+    console.click("Revoke", row="nightly")
+    console.submit("Revoke")
+    assert web.get("/v1/whoami").status == 401
+
+
+def test_a_reader_is_offered_no_change(console, broker):
+    console.log_in(Account("bob", PASSWORD))
+    for name, (address, *_) in PAGES.items():
+        console.go(address)
+        offered = console.texts("main button:not(.row, [type=submit], [hidden])")
+        own_tokens = ["New token", "Rotate", "Revoke"] if name == "tokens" else []
+        assert [text for text in offered if text not in ("Next", "Copy", "Verify")] == own_tokens, name
+    console.go("topic?name=orders")
+    console.sees("You may not read this topic.")
+    console.log_in(Account("checkout", PASSWORD))
+    for title in console.texts("aside a"):
+        console.click(title)
+        console.until(f"document.querySelector('h1').textContent === {json.dumps(title)}")
+        console.settle()
+        assert not console.texts("main .notice"), title
+    denied = {event["principal"] for event in trail.events(broker) if event["result"] == "denied"}
+    assert not denied & {"user:bob", "user:checkout"}
+
+
+def test_an_expired_session_leads_to_the_login_and_back(console, broker):
+    console.log_out()
+    console.go("sessions")
+    console.click("Token")
+    for ttl_ms in (2_000, 8_000, 30_000):  # On a busy machine, a token may expire before it is used.
+        token = web_of(broker).post("/v1/tokens", {"name": "brief", "ttl_ms": ttl_ms}).json["token"]
+        console.enter(token=token)
+        console.click("Log in")
+        console.until("!document.querySelector('form[aria-busy]')")
+        if "does not accept" not in console.text():
+            break
+    console.sees("Your session has ended.")
+    assert "warehouse-1" not in console.text()
+    console.press("admin", "Tab", "wrong", "Enter")
+    console.sees("The broker does not accept this login.")
+    console.enter(password=broker.admin.password)
+    console.press("Enter")
+    console.sees("warehouse-1")

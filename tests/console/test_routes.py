@@ -1,0 +1,391 @@
+"""The console of the shipped broker, without a browser: sessions, rights, audit, and finding messages."""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import re
+from base64 import b64decode
+from dataclasses import replace
+
+import pytest
+from confluent_kafka import Producer
+
+from rivven.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
+from rivven.types import Operation, ResourceType
+from tests.conformance.client import Client, batch, fresh, now_ms
+from tests.conformance.web import Web, web_of
+from tests.console.visitor import Visitor
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.connection import Account
+from tests.shipped.dev import DevBroker
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory):
+    return ClientAuthority(tmp_path_factory.mktemp("clients"))
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory, authority):
+    made = ShippedBroker(tmp_path_factory.mktemp("console"))
+    tls = {"cert_path": str(made.pki.certificate), "key_path": str(made.pki.key)}
+    made.change(
+        admin={"bind": "127.0.0.1:0", "tls": tls | {"client_auth": "optional", "ca_path": str(authority.ca)}},
+        auth={"mtls_mapping": {"type": "common_name"}},
+    )
+    with made:
+        yield made
+    assert "Traceback" not in made.logged(), made.tail()
+
+
+@pytest.fixture(scope="module")
+def kafka(broker):
+    with Client(broker.connection()) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def admin(broker):
+    return Visitor(web_of(broker))
+
+
+@pytest.fixture
+def guest(broker, kafka):
+    """A user without rights."""
+    account = kafka.create_user()
+    visitor = Visitor(web_of(broker).as_user(account))
+    visitor.name = account.user
+    return visitor
+
+
+def audited(broker, **fields):
+    return trail.wait_for(broker, lambda event: fields.items() <= event.items())
+
+
+def test_pages_need_no_login_and_have_a_strict_policy(broker):
+    web = web_of(broker).as_nobody()
+    assert web.get("/console").headers["location"] == "/console/"
+    policy = web.get("/console/").headers["content-security-policy"]
+    assert policy.startswith("default-src 'none'; script-src 'self';") and "unsafe" not in policy
+    for path in ("/console/../logins.py", "/console/%2e%2e/logins.py", "/consoles", "/console/pages"):
+        assert web.get(path).status == 404
+
+
+def test_the_cookie_counts_only_under_console_and_only_with_the_csrf_token(broker, admin, guest):
+    attributes = admin.login.headers["set-cookie"].split("; ")[1:]
+    assert attributes == ["Path=/console", "HttpOnly", "SameSite=Strict", "Secure"]
+    assert admin.web.get("/console/api/v1/users").status == 200
+    assert admin.web.get("/v1/users").status == 401
+    assert admin.web.post("/console/api/v1/keys/shred", {"topic": "any"}).status == 404
+    assert web_of(broker).get("/console/api/v1/users").status == 401
+    for headers, status in [
+        (admin.cookie, 403),
+        (admin.cookie | guest.token, 403),
+        (admin.cookie | {"X-CSRF-Token": "é"}, 403),
+        (admin.cookie | admin.token | {"Origin": "https://localhost:1"}, 403),
+        (admin.token, 401),
+    ]:
+        web = replace(admin.web, headers=headers)
+        assert web.post("/console/api/v1/users", {"name": "forged"}).status == status
+        assert web.get("/console/api/me").status == web.ask("DELETE", "/console/session").status == status
+    assert admin.ask("GET", "/v1/users/forged").status == 404
+
+
+def test_a_wrong_password_is_audited_and_opens_no_dialog_of_the_browser(broker):
+    answer = web_of(broker).as_user(Account("admin", "wrong")).post("/console/session", None)
+    assert answer.status == 401 and not {"set-cookie", "www-authenticate"} & answer.headers.keys()
+    audited(broker, action="login", result="failure", listener="admin")
+
+
+@pytest.mark.parametrize(
+    ("method", "route", "body"),
+    [
+        ("PUT", "/v1/users/{user}/password", {}),
+        ("PATCH", "/v1/users/{user}", {"enabled": False}),
+        ("DELETE", "/v1/users/{user}", {}),
+        ("DELETE", "/v1/sessions/{session}", {}),
+        ("DELETE", "/console/session", {}),
+    ],
+)
+def test_a_session_ends(broker, guest, method, route, body):
+    session = guest.get("/me")["session"]
+    web = web_of(broker) if route.startswith("/v1") else guest.web
+    assert web.ask(method, route.format(user=guest.name, session=session), body).status < 300
+    assert guest.ask("GET", "/me").status == 401
+    audited(broker, action="end", resource=f"session:{session}")
+
+
+def test_a_token_keeps_its_scope_and_its_revocation_ends_the_session(broker, kafka, admin):
+    inside, outside = kafka.create_topic(), kafka.create_topic()
+    made = admin.do("POST", "/v1/tokens", name="narrow", scope=[f"topic:{inside}:consume"])
+    visitor = Visitor(web_of(broker).with_token(made["token"]))
+    assert [topic["name"] for topic in visitor.get("/topics")["items"]] == [inside]
+    assert visitor.ask("DELETE", f"/topics/{outside}").status == 403
+    assert visitor.ask("POST", "/v1/tokens", name="wider").status == 403
+    admin.do("DELETE", f"/v1/tokens/{made['info']['id']}")
+    assert visitor.ask("GET", "/me").status == 401
+
+
+def test_a_session_of_a_certificate_needs_it_and_ends_with_it(broker, authority):
+    files = authority.issue("carol")
+    visitor = Visitor(web_of(broker).with_certificate(files))
+    assert visitor.get("/me")["principal"] == "user:carol"
+    assert visitor.web.as_nobody().get("/console/api/me").status == 401
+    revocation = {"kind": "certificate-fingerprint", "value": hashlib.sha256(files.der).hexdigest()}
+    assert web_of(broker).post("/v1/revocations", revocation).status == 201
+    assert visitor.ask("GET", "/me").status == 401
+
+
+def test_somebody_without_rights_learns_and_changes_nothing(kafka, admin, guest):
+    topic, group = kafka.create_topic(), fresh()
+    assert kafka.commit(group, topic, 0) == 0
+    rule = {
+        "principal": f"user:{guest.name}",
+        "resource": "topic:*",
+        "action": "admin",
+        "permission": "allow",
+    }
+    admin.do("POST", "/acls", **rule | {"principal": "user:other"})
+    for route in ("/topics", "/partitions", "/groups"):
+        assert guest.get(route)["total"] == 0 < admin.get(route)["total"]
+    for name in (topic, "missing"):
+        for method, route, values in [
+            ("GET", f"/topics/{name}", {}),
+            ("GET", "/partitions", {"topic": name}),
+            ("POST", "/topics", {"name": name, "partitions": 1}),
+            ("POST", f"/topics/{name}/search", {}),
+            ("PATCH", f"/topics/{name}", {"name": "retention.ms", "value": "1"}),
+            ("DELETE", f"/topics/{name}", {}),
+            ("GET", "/group", {"group": group}),
+            ("GET", "/group/plan", {"group": group, "topic": name, "to": "latest"}),
+            ("PUT", "/group/offsets", {"group": group, "topic": name, "offsets": {0: 0}}),
+        ]:
+            assert guest.ask(method, route, **values).status == 403, route
+    for route in (
+        "/acls",
+        "/audit",
+        "/audit/verification",
+        "/expiries",
+        "/sessions",
+        "/v1/users",
+        "/v1/keys",
+    ):
+        assert guest.ask("GET", route, node=1).status == 403, route
+    assert guest.ask("POST", "/acls", **rule).status == 403
+    assert guest.ask("DELETE", "/acls", rule=admin.get("/acls")["items"][0]["rule"]).status == 403
+    assert guest.ask("DELETE", f"/sessions/{admin.get('/me')['session']}", node=1).status == 403
+
+
+def test_reading_needs_read_and_is_audited(broker, kafka, guest):
+    topic = kafka.create_topic()
+    kafka.produced(topic, b"confidential")
+    kafka.allow(guest.name, Operation.DESCRIBE, ResourceType.TOPIC, topic)
+    described = guest.get(f"/topics/{topic}")
+    assert (described["end"], described["bytes"], described["settings"]) == (1, None, None)
+    assert guest.ask("POST", f"/topics/{topic}/search").status == 403
+    kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
+    assert guest.found(topic, text="confidential") == [(0, 0)]
+    for result in ("denied", "allowed"):
+        event = audited(broker, principal=f"user:{guest.name}", action="consume", result=result)[0]
+        assert (event["resource"], event["details"]["client_id"]) == (f"topic:{topic}", "rivven-console")
+    assert b"confidential" not in trail.log_of(broker).read_bytes()
+
+
+def test_reading_is_charged_to_the_quota(broker, kafka, guest):
+    topic, web = kafka.create_topic(), web_of(broker)
+    kafka.produced(topic, bytes(100_000))
+    kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
+    quota = {"entity": {"user": guest.name}, "values": {"consumer_byte_rate": 1000}}
+    assert web.post("/v1/quotas", quota).status < 300
+    throttled = re.compile(rb'throttle\w+\{quota="consumer_byte_rate"\} [1-9]')
+    assert not throttled.search(web.get("/metrics").text)
+    assert guest.found(topic) == [(0, 0)]
+    assert throttled.search(web.get("/metrics").text)
+
+
+def test_a_change_is_audited_as_over_kafka(broker, kafka, admin):
+    ours, theirs = fresh(), kafka.create_topic()
+    admin.do("POST", "/topics", name=ours, partitions=1)
+    first, second = (
+        [
+            (event["principal"], event["action"], event["result"], event["details"].keys())
+            for event in audited(broker, event_type="topic_create", resource=f"topic:{name}")
+        ]
+        for name in (ours, theirs)
+    )
+    assert first == second and len(first) == 2
+
+
+def test_lists_come_in_pages(kafka, admin):
+    names = [kafka.create_topic(f"Paged-{number}") for number in range(3)]
+    first = admin.get("/topics", text="paged-", limit=2)
+    second = admin.get("/topics", text="paged-", limit=2, after=first["next"])
+    assert [topic["name"] for topic in first["items"] + second["items"]] == names
+    assert (first["total"], second["next"]) == (3, None)
+
+
+@pytest.mark.parametrize("newest_first", [True, False])
+def test_messages_are_found_once_and_in_the_order_of_time(kafka, admin, newest_first):
+    topic, began = kafka.create_topic(partitions=3), now_ms()
+    for block, codec in enumerate((NONE, GZIP, SNAPPY, LZ4, ZSTD)):
+        for partition in range(3):
+            numbers = range(30 * block + partition, 30 * block + 30, 3)
+            keys, times = [b"k%d" % (n % 11) for n in numbers], [began + n for n in numbers]
+            values = [b"Value %d." % n for n in numbers]
+            kafka.produced(topic, *values, partition=partition, keys=keys, timestamps=times, codec=codec)
+    for wanted, numbers in [
+        ({}, range(150)),
+        ({"key": "k1"}, range(1, 150, 11)),
+        ({"text": "vALUE 14"}, [14, *range(140, 150)]),
+        ({"partition": 1, "offset": 45}, range(136, 150, 3)),
+        ({"time_ms": began + 131}, range(131, 150)),
+        ({"time_ms": began + 150}, []),
+        ({"since": {0: 50, 1: 49, 2: 50}}, [148]),
+    ]:
+        expected = [(n % 3, n // 3) for n in sorted(numbers, reverse=newest_first)]
+        assert admin.found(topic, newest_first=newest_first, limit=13, **wanted) == expected, wanted
+
+
+def test_only_committed_messages_of_transactions_are_shown(broker, kafka, admin):
+    topic = kafka.create_topic()
+    producer = Producer(broker.connection().librdkafka(transactional_id=fresh()))
+    producer.init_transactions(60)
+    for end in (producer.commit_transaction, producer.abort_transaction, producer.commit_transaction, None):
+        producer.begin_transaction()
+        for _ in range(2):
+            producer.produce(topic, b"v")
+            assert producer.flush(60) == 0
+        if end:
+            end(60)
+    committed = [(0, 0), (0, 1), (0, 6), (0, 7)]
+    for limit in (1, 50):
+        assert admin.found(topic, newest_first=False, limit=limit) == committed
+        assert admin.found(topic, limit=limit) == committed[::-1]
+    producer.abort_transaction(60)
+
+
+def test_large_messages_are_cut_and_none_is_missed(kafka, admin):
+    topic = kafka.create_topic()
+    for size in (10, 900_000, 10, 10, 300_000, 300_000, 900_000, 10):
+        kafka.produced(topic, b"x" * size)
+    (page,) = admin.pages(topic)
+    assert [item["offset"] for item in page["items"]] == list(range(7, -1, -1))
+    assert len(json.dumps(page)) < 5_000
+    (page,) = admin.pages(topic, left={0: [1, 2]}, whole=True)
+    assert b64decode(page["items"][0]["value"]["data"]) == b"x" * 900_000
+
+
+def test_a_search_pauses_after_a_bounded_amount_of_decompression(kafka, admin):
+    topic = kafka.create_topic()
+    kafka.produced(topic, b"needle")
+    for _ in range(5):
+        kafka.produced(topic, bytes(9 << 20), codec=ZSTD)
+    first, *_, last = admin.pages(topic, text="needle")
+    assert first["paused_at"] == 0 and not first["items"] and first["searched"] <= 4
+    assert [item["offset"] for item in last["items"]] == [0]
+
+
+def test_large_partitions_do_not_hide_the_last_one(kafka, admin):
+    topic, began = kafka.create_topic(partitions=5), now_ms()
+    large = batch(bytes(9 << 20), codec=ZSTD, timestamps=[began])
+    for partition in [0, 1, 2, 3] * 2:
+        assert kafka.produce(topic, large, partition=partition).error_code == 0
+    kafka.produced(topic, b"needle", partition=4, timestamps=[began + 1])
+    assert next(admin.pages(topic, limit=1))["items"][0]["partition"] == 4
+    pages = admin.pages(topic, text="needle")
+    assert next(pages)["paused_at"] == next(pages)["items"][0]["partition"] == 4
+
+
+def test_lag_and_reset(broker, kafka, admin, guest):
+    topic, group, began = kafka.create_topic(), "..", now_ms()
+    kafka.produced(topic, *[b"v"] * 10, timestamps=range(began, began + 10))
+    assert kafka.commit(group, topic, 4) == 0
+    assert [each["lag"] for each in admin.get("/groups", text=group)["items"]] == [6]
+    for to, value, offset in [
+        ("earliest", 0, 0),
+        ("latest", 0, 10),
+        ("offset", 99, 10),
+        ("shift", -3, 1),
+        ("time", began + 7, 7),
+        ("time", began + 99, 10),
+    ]:
+        plan = admin.get("/group/plan", group=group, topic=topic, to=to, value=value)
+        assert plan["items"] == [{"partition": 0, "from": 4, "to": offset}]
+    kafka.allow(guest.name, Operation.READ, ResourceType.GROUP, group)
+    assert guest.get("/group", group=group)["topics"] == []
+    assert guest.ask("PUT", "/group/offsets", group=group, topic=topic, offsets={0: 7}).status == 403
+    kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
+    guest.do("PUT", "/group/offsets", group=group, topic=topic, offsets={0: 7})
+    assert kafka.committed(group, topic).committed_offset == 7
+    audited(broker, event_type="group_change", principal=f"user:{guest.name}", result="success")
+
+
+def test_bad_input_is_refused(kafka, admin):
+    topic = kafka.create_topic()
+    search, rule = (
+        f"/topics/{topic}/search",
+        {"resource": "topic:a", "action": "produce", "permission": "deny"},
+    )
+    admin.do("POST", "/acls", principal="user:x", **rule)
+    stored = admin.get("/acls")["items"][0]["rule"]
+    for method, route, values, status in [
+        ("POST", search, {"partition": 1}, 404),
+        ("POST", search, {"left": {7: [0, 1]}}, 404),
+        ("POST", search, {"offset": 2**63}, 422),
+        ("POST", search, {"text": "\ud800"}, 422),
+        ("POST", "/topics", {"name": "<b>", "partitions": 1}, 422),
+        ("PATCH", f"/topics/{topic}", {"name": "retention.ms", "value": "soon"}, 422),
+        ("POST", "/acls", rule | {"principal": "nobody"}, 422),
+        ("DELETE", "/acls", {"rule": stored | {"host": "\ud800"}}, 422),
+        ("GET", "/group", {"group": "missing"}, 404),
+        ("GET", "/audit", {"node": 1, "after": "x"}, 422),
+        ("GET", "/audit", {"node": 9}, 503),
+    ]:
+        assert admin.ask(method, route, **values).status == status, values
+
+
+def test_verification_finds_a_changed_line(broker, admin):
+    assert admin.get("/audit/verification", node=1)["findings"] == []
+    with trail.log_of(broker).open("r+b", buffering=0) as file:
+        position = file.read().index(b"user:admin")
+        for name, findings in ((b"user:nimda", 1), (b"user:admin", 0)):
+            file.seek(position)
+            file.write(name)
+            assert len(admin.get("/audit/verification", node=1)["findings"]) == findings
+
+
+@pytest.mark.slow
+@pytest.mark.no_fork
+def test_the_development_server_names_the_console_and_imports_it_only_when_opened(tmp_path):
+    dev = DevBroker(tmp_path)
+    dev.server_environment["PYTHONPROFILEIMPORTTIME"] = "1"
+    with dev:
+        url, user, key = re.search(r"Console: (\S+) \(log in as (\w+), with (\S+)", dev.printed()).groups()
+        web = Web(url, tmp_path / "data/dev/ca.crt").as_user(Account(user, dev.client_settings()[key]))
+        assert web.get("/v1/whoami").status == 200
+        assert "rivven.http.console" not in dev.printed()
+        assert Visitor(web).get("/me")["principal"] == "user:admin"
+        assert "rivven.http.console" in dev.printed()
+
+
+def test_it_can_be_switched_off(tmp_path):
+    with ShippedBroker(tmp_path, extra={"admin": {"bind": "127.0.0.1:0", "console": False}}) as broker:
+        web = web_of(broker)
+        assert web.get("/console/").status == web.post("/console/session", None).status == 404
+
+
+def test_without_tls_everybody_is_anonymous(tmp_path):
+    with ShippedBroker(tmp_path, protocols=("plaintext",), extra={"server": {}}) as broker:
+        connection = http.client.HTTPConnection(broker.ready["admin"])
+        connection.request("POST", "/console/session", headers={"Content-Type": "application/json"})
+        login = connection.getresponse()
+        cookie, token = login.getheader("set-cookie"), json.load(login)["csrf_token"]
+        headers = {"Cookie": cookie.partition(";")[0], "X-CSRF-Token": token}
+        connection.request("GET", "/console/api/me", headers=headers)
+        assert json.load(connection.getresponse())["principal"] == "user:ANONYMOUS"
+        connection.close()
+        assert "Secure" not in cookie
