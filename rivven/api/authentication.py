@@ -50,9 +50,10 @@ def authenticate_failure(_request: Any, _version: int, code: ErrorCode) -> Any:
 
 
 class VersionsHandler:
-    """Handles ApiVersions 0-4; versions above are answered by dispatch."""
+    """Handles ApiVersions 0-5; versions above are answered by dispatch."""
 
-    def __init__(self, answers: Callable[[], ApiVersionsAnswers]) -> None:
+    def __init__(self, answers: Callable[[], ApiVersionsAnswers], cluster_id: str, node_id: int) -> None:
+        self._identity = cluster_id, node_id
         self._answers = answers
 
     async def api_versions(self, context: RequestContext, request: Any) -> Any:
@@ -61,6 +62,11 @@ class VersionsHandler:
         name, software_version = request.client_software_name, request.client_software_version
         if name and is_valid_client_software(name, software_version):
             context.session.client_software = f"{name[:64]}/{software_version[:64]}"
+        # A client may say whom it expects, so that it notices an address that now leads elsewhere (KIP-1242).
+        if (request.cluster_id is None) != (request.node_id == -1):
+            return self._answers().answer(version, ErrorCode.INVALID_REQUEST)
+        if request.cluster_id is not None and (request.cluster_id, request.node_id) != self._identity:
+            return self._answers().answer(version, ErrorCode.REBOOTSTRAP_REQUIRED)
         return self._answers().answer_to(version, name, software_version)
 
 

@@ -66,7 +66,7 @@ DESCRIBE_CLUSTER_RULES = (Filter(),)  # Any logged-in client may see addresses, 
 
 
 class ClusterHandlers:
-    """Handles AlterReplicaLogDirs 1-2, DescribeLogDirs 1-4 and DescribeCluster 0-1."""
+    """Handles AlterReplicaLogDirs 1-2, DescribeLogDirs 1-5 and DescribeCluster 0-2."""
 
     def __init__(self, topology: Topology, cluster_id: str, replicas: Replicas, disk: DiskView) -> None:
         self._topology = topology
@@ -97,6 +97,12 @@ class ClusterHandlers:
                 for node_id, host, port, rack in brokers.endpoints.values()
             ],
         )
+        if request.include_fenced_brokers:
+            response.brokers += (
+                _Broker(broker_id=node_id, host=host, port=port, rack=rack, is_fenced=True)
+                for node_id, host, port, rack in self._topology.fenced(context.session.listener)
+                if node_id not in brokers.endpoints
+            )
         if request.include_cluster_authorized_operations:
             response.cluster_authorized_operations = (
                 access.authorized_operations(ResourceType.CLUSTER, CLUSTER_NAME)
@@ -130,7 +136,7 @@ class ClusterHandlers:
 
     async def describe_log_dirs(self, context: RequestContext, request: Any) -> Any:
         """The one log directory with the size of its copies of the partitions asked for, of all when null."""
-        result = _LogDir(log_dir=self._disk.log_dir)
+        result = _LogDir(log_dir=self._disk.log_dir, is_cordoned=self._topology.draining)
         response = m.DescribeLogDirsResponse(results=[result])
         if not self._disk.online:
             result.error_code = ErrorCode.KAFKA_STORAGE_ERROR

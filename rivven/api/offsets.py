@@ -21,8 +21,9 @@ EARLIEST = -2
 MAX_TIMESTAMP = -3
 EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
+EARLIEST_PENDING_UPLOAD = -6
 
-_SPECIAL_SINCE = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9}
+_SPECIAL_SINCE = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9, EARLIEST_PENDING_UPLOAD: 11}
 """Special timestamps and the version that introduced each."""
 
 NOT_AVAILABLE_SINCE = 5
@@ -61,7 +62,7 @@ OFFSET_FOR_LEADER_EPOCH_RULES = (
 
 
 class OffsetHandlers:
-    """Handles ListOffsets 1-10 and OffsetForLeaderEpoch 2-4."""
+    """Handles ListOffsets 1-11 and OffsetForLeaderEpoch 2-4."""
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
@@ -130,7 +131,7 @@ class OffsetHandlers:
     @staticmethod
     async def _look_up(partition: Partition, timestamp: int, bound: int, version: int, entry: Any) -> None:
         since = _SPECIAL_SINCE.get(timestamp)
-        if (since is not None and version < since) or timestamp < LATEST_TIERED:
+        if (since is not None and version < since) or timestamp < EARLIEST_PENDING_UPLOAD:
             raise RivvenError("this timestamp needs a newer version", ErrorCode.UNSUPPORTED_VERSION)
         log = partition.log
         if timestamp == LATEST:
@@ -138,7 +139,7 @@ class OffsetHandlers:
         elif timestamp in (EARLIEST, EARLIEST_LOCAL):
             entry.offset = partition.log_start_offset
             entry.leader_epoch = log.epoch_for_offset(entry.offset)
-        elif timestamp == LATEST_TIERED:
+        elif timestamp in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
             return  # nothing is tiered: -1, as Kafka answers without remote storage
         else:
             found = await (

@@ -63,7 +63,7 @@ LIST_PARTITION_REASSIGNMENTS_RULES = (
 
 
 class PlacementHandlers:
-    """Handles ElectLeaders 0-2 and the reassignment APIs 0."""
+    """Handles ElectLeaders 0-2, AlterPartitionReassignments 0-1 and ListPartitionReassignments 0."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -104,6 +104,7 @@ class PlacementHandlers:
         response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), this_turn()
         changes: list[tuple[Any, Any]] = []
         node_id = self._metadata.node_id
+        response.allow_replication_factor_change = request.allow_replication_factor_change
         for asked in request.topics:
             topic, result = self._metadata.image.topics.get(asked.name), _ReassignedTopic(name=asked.name)
             response.responses.append(result)
@@ -126,7 +127,7 @@ class PlacementHandlers:
                     await turn.next()
             if turn.over():
                 await turn.next()
-        await self._submit(Reassign, changes)
+        await self._submit(partial(Reassign, keep_factor=not request.allow_replication_factor_change), changes)
         return response
 
     async def list_partition_reassignments(self, _context: RequestContext, request: Any) -> Any:

@@ -92,6 +92,20 @@ class Topology:
             endpoints[controller] = self.own_endpoint(listener)
         return Brokers(self.node_id, controller, endpoints, nodes.alive, nodes.alive.difference(endpoints))
 
+    def fenced(self, listener: ListenerInfo) -> list[Endpoint]:
+        """The last addresses of the registered nodes that are not alive."""
+        return [
+            Endpoint(node_id, *node.endpoints[listener.name], node.rack)
+            for node_id, node in sorted(self._image().nodes.by_id.items())
+            if not node.alive and listener.name in node.endpoints
+        ]
+
+    @property
+    def draining(self) -> bool:
+        """Whether this node takes no new replicas."""
+        node = self._image().nodes.by_id.get(self.node_id)
+        return node is not None and node.draining
+
     def own_endpoint(self, listener: ListenerInfo) -> Endpoint:
         node = self._image().nodes.by_id.get(self.node_id)
         rack = None if node is None else node.rack

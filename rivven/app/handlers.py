@@ -86,7 +86,7 @@ def build_handlers(
     quorum = QuorumHandlers(metadata, membership)
     group_offsets = GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name))
     return HandlerSet(
-        versions=VersionsHandler(quorum.versions),
+        versions=VersionsHandler(quorum.versions, metadata.image.cluster_id, metadata.node_id),
         authentication=AuthenticationHandlers(admission, clock, metrics),
         produce=ProduceHandler(
             replicas, workers, tasks, metrics.produced, record_limits, in_cluster, transactions

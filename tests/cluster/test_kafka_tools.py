@@ -61,6 +61,14 @@ def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, 
     assert changes(cluster, "elect-leaders")[0]["details"]["unclean"] is False
 
 
+@pytest.mark.nightly
+def test_a_move_that_must_keep_the_replication_factor(cluster, run, tmp_path):
+    move, file = {"topic": cluster.create_topic(), "partition": 0, "replicas": [1]}, tmp_path / "plan.json"
+    file.write_text(json.dumps({"version": 1, "partitions": [move]}))
+    arguments = f"--reassignment-json-file {file} --execute --disallow-replication-factor-change"
+    assert "would change from 3 to 1" in run(REASSIGN, arguments, fails=True)
+
+
 def test_metadata_quorum(run):
     status = run("MetadataQuorumCommand", "describe --status")
     voters = json.loads(re.search(r"CurrentVoters:\s*(.*)", status)[1])
@@ -90,6 +98,9 @@ def test_unregistering_a_node_without_replicas(cluster, run):
     cluster.add(4)
     cluster.start(4)
     assert cluster[4].stop() == 0
+    cluster.until(
+        lambda: re.search(r"(?m)^4 .* fenced", run("ClusterTool", "--include-fenced-brokers", before="list-endpoints"))
+    )
     run("ClusterTool", "--id 4", before="unregister")
     cluster.until(lambda: not cluster.quorum().observers)
     assert ("node:4", "success") in [

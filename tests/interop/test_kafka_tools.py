@@ -150,6 +150,7 @@ def test_offsets_and_records(run: Run, topic: str, tmp_path: Path) -> None:
     file.write_text(json.dumps({"version": 1, "partitions": [{"topic": topic, "partition": 0, "offset": 2}]}))
     run("kafka-delete-records", "--offset-json-file", str(file))
     assert f"{topic}:0:2" in run("kafka-get-offsets", "--topic", topic, "--time", "earliest")
+    assert not run("kafka-get-offsets", "--topic", topic, "--time", "earliest-pending-upload").strip()
 
 
 def test_cluster_tools(run: Run, broker: ShippedBroker, topic: str) -> None:

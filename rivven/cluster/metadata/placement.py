@@ -110,6 +110,7 @@ class Reassign(Struct, frozen=True):
     """Move partitions to other replicas; None cancels a move. Reply: an error or None for each."""
 
     targets: tuple[tuple[PartitionId, tuple[int, ...] | None], ...]
+    keep_factor: bool = False
 
 
 class RecoverCluster(Struct, frozen=True):
@@ -372,6 +373,11 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             if not row.moving:
                 raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
             target = without(row.replicas, row.adding)
+        elif command.keep_factor and len(target) != (factor := len(without(row.replicas, row.removing))):
+            raise RivvenError(
+                f"the replication factor would change from {factor} to {len(target)}",
+                ErrorCode.INVALID_REPLICATION_FACTOR,
+            )
         check_replicas(draft.nodes, [target])
         more = added + Counter(without(target, row.replicas))
         check_node_room(draft.topics, more)

@@ -68,6 +68,7 @@ class DescribeLogDirsResponse(Response, api=ApiKey.DESCRIBE_LOG_DIRS):
         topics: list[DescribeLogDirsResponse.DescribeLogDirsTopic] = s.array("DescribeLogDirsTopic")
         total_bytes: int = s.i64("4+", default=-1)
         usable_bytes: int = s.i64("4+", default=-1)
+        is_cordoned: bool = s.boolean("5+")
 
     throttle_time_ms: int = s.i32()
     error_code: int = s.i16("3+")
@@ -115,6 +116,7 @@ class AlterPartitionReassignmentsRequest(Request, api=ApiKey.ALTER_PARTITION_REA
         )
 
     timeout_ms: int = s.i32(default=60000)
+    allow_replication_factor_change: bool = s.boolean("1+", default=True)
     topics: list[AlterPartitionReassignmentsRequest.ReassignableTopic] = s.array("ReassignableTopic")
 
 
@@ -131,6 +133,7 @@ class AlterPartitionReassignmentsResponse(Response, api=ApiKey.ALTER_PARTITION_R
         )
 
     throttle_time_ms: int = s.i32()
+    allow_replication_factor_change: bool = s.boolean("1+", default=True)
     error_code: int = s.i16()
     error_message: str | None = s.string(nullable="")
     responses: list[AlterPartitionReassignmentsResponse.ReassignableTopicResponse] = s.array(
@@ -173,6 +176,7 @@ class ListPartitionReassignmentsResponse(Response, api=ApiKey.LIST_PARTITION_REA
 class DescribeClusterRequest(Request, api=ApiKey.DESCRIBE_CLUSTER):
     include_cluster_authorized_operations: bool = s.boolean()
     endpoint_type: int = s.i8("1+", default=1)
+    include_fenced_brokers: bool = s.boolean("2+")
 
 
 class DescribeClusterResponse(Response, api=ApiKey.DESCRIBE_CLUSTER):
@@ -181,6 +185,7 @@ class DescribeClusterResponse(Response, api=ApiKey.DESCRIBE_CLUSTER):
         host: str = s.string()
         port: int = s.i32()
         rack: str | None = s.string(nullable="", default=None)
+        is_fenced: bool = s.boolean("2+")
 
     throttle_time_ms: int = s.i32()
     error_code: int = s.i16()

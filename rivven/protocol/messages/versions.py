@@ -13,6 +13,8 @@ from rivven.protocol.schema import Request, Response, Struct
 class ApiVersionsRequest(Request, api=ApiKey.API_VERSIONS):
     client_software_name: str = s.string("3+")
     client_software_version: str = s.string("3+")
+    cluster_id: str | None = s.string("5+", nullable="5+", default=None)
+    node_id: int = s.i32("5+", default=-1)
 
 
 class ApiVersionsResponse(Response, api=ApiKey.API_VERSIONS):

@@ -178,5 +178,5 @@ async def test_sasl_where_there_is_none() -> None:
 async def test_the_clients_software_is_remembered_if_it_is_a_name(name: str, version: str, kept: str) -> None:
     asked = context(3)
     request = m.ApiVersionsRequest(client_software_name=name, client_software_version=version)
-    await VersionsHandler(lambda: ApiVersionsAnswers({18: (0, 4)})).api_versions(asked, request)
+    await VersionsHandler(lambda: ApiVersionsAnswers({18: (0, 4)}), "c", 1).api_versions(asked, request)
     assert asked.session.client_software == kept

@@ -7,6 +7,7 @@ import pytest
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
 from rivven.cluster.links import Quorum, QuorumMember
+from rivven.cluster.metadata.placement import DrainNode
 from rivven.config.models import Config
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError, StorageFailed
@@ -33,11 +34,11 @@ def metadata(node):
     return ask
 
 
-async def reassign(node, *targets):
+async def reassign(node, *targets, **options):
     asked = m.AlterPartitionReassignmentsRequest
     parts = [asked.ReassignablePartition(partition_index=at, replicas=to) for at, to in enumerate(targets)]
-    request = asked(topics=[asked.ReassignableTopic(name="t", partitions=parts)])
-    answer = await node.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+    request = asked(topics=[asked.ReassignableTopic(name="t", partitions=parts)], **options)
+    answer = await node.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, request)
     return [entry.error_code for entry in answer.responses[0].partitions]
 
 
@@ -125,6 +126,26 @@ async def test_a_throttle_can_be_cleared_but_not_set(node, kind, name, last):
         ).responses
     assert [entry.error_code for entry in entries] == [E.INVALID_CONFIG, 0]
     assert "leave out --throttle" in entries[0].error_message
+
+
+async def test_a_move_keeps_the_factor_on_request(node):
+    await node.placed((1,))
+    for target, code in (([2], 0), ([2, 3], E.INVALID_REPLICATION_FACTOR), ([3], 0), (None, 0)):
+        assert await reassign(node, target, allow_replication_factor_change=False) == [code]
+
+
+async def test_fenced_brokers_are_listed_on_request(node):
+    await node.fence(2)
+    for asked, more in ((False, {}), (True, {2: True})):
+        answer = await node.call(ApiKey.DESCRIBE_CLUSTER, 2, m.DescribeClusterRequest(include_fenced_brokers=asked))
+        assert {each.broker_id: each.is_fenced for each in answer.brokers} == {1: False, 3: False} | more
+
+
+async def test_the_directory_of_a_draining_node_is_cordoned(node):
+    for draining in (True, False):
+        await node.metadata.submit(DrainNode(1, draining))
+        answer = await node.call(ApiKey.DESCRIBE_LOG_DIRS, 5, m.DescribeLogDirsRequest(topics=[]))
+        assert answer.results[0].is_cordoned == draining
 
 
 async def test_moves_are_begun_listed_and_cancelled(node):
