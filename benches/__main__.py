@@ -31,6 +31,7 @@ def main() -> None:
         "fixture",
         "command_line",
         "event_loops",
+        "transactions",
         "cluster",
         "cluster_limits",
         "cluster_scale",

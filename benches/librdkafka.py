@@ -60,6 +60,10 @@ _SIGNATURES: dict[str, tuple[object, list[object]]] = {
     ),
     "flush": (ctypes.c_int, [_P, ctypes.c_int]),
     "poll": (ctypes.c_int, [_P, ctypes.c_int]),
+    "init_transactions": (_P, [_P, ctypes.c_int]),
+    "begin_transaction": (_P, [_P]),
+    "commit_transaction": (_P, [_P, ctypes.c_int]),
+    "error_string": (ctypes.c_char_p, [_P]),
     "queue_new": (_P, [_P]),
     "queue_destroy": (None, [_P]),
     "consume_start_queue": (ctypes.c_int, [_P, ctypes.c_int32, ctypes.c_int64, _P]),
@@ -130,10 +134,7 @@ def produce_for(
     limits = {"queue.buffering.max.kbytes": QUEUE_KBYTES, "queue.buffering.max.messages": 10_000_000}
     client = _Client(_PRODUCER, {"acks": "all", **limits, **conf}, topic)
     payload = ctypes.create_string_buffer(b"x" * record_bytes, record_bytes)
-    batch = (Message * BATCH_RECORDS)()
-    for index, message in enumerate(batch):
-        message.payload, message.len = ctypes.addressof(payload), record_bytes
-        message.partition = index % partitions
+    batch = _messages(payload, BATCH_RECORDS, partitions)
     sent, started = 0, time.perf_counter()
     while time.perf_counter() - started < seconds:
         taken = _lib.rd_kafka_produce_batch(client._topic, 0, _FLAG_PARTITION, batch, BATCH_RECORDS)
@@ -144,6 +145,63 @@ def produce_for(
     elapsed = time.perf_counter() - started
     if unanswered:
         raise RuntimeError(f"records were not answered within a minute (error {unanswered})")
+    client.close()
+    return sent, elapsed
+
+
+def _messages(payload: ctypes.Array[ctypes.c_char], count: int, partitions: int) -> ctypes.Array[Message]:
+    batch = (Message * count)()
+    for index, message in enumerate(batch):
+        message.payload, message.len = ctypes.addressof(payload), len(payload)
+        message.partition = index % partitions
+    return batch
+
+
+def _check(error: int | None) -> None:
+    if error:
+        raise RuntimeError(_lib.rd_kafka_error_string(error).decode())
+
+
+@_yielding
+def produce_in_rounds(
+    conf: Mapping[str, object],
+    topic: str,
+    *,
+    partitions: int,
+    record_bytes: int,
+    seconds: float,
+    records: int,
+    round_seconds: float,
+) -> tuple[int, float]:
+    """Like `produce_for`. A round hands over `records` once, and again until `round_seconds` have passed.
+
+    It is a transaction if `conf` has a transactional id, and ends with a flush otherwise.
+    """
+    client, transactional = _Client(_PRODUCER, conf, topic), "transactional.id" in conf
+    payload = ctypes.create_string_buffer(b"x" * record_bytes, record_bytes)
+    batch, handle = _messages(payload, records, partitions), client._handle
+
+    def one_round(length: float) -> int:
+        count, end = 0, time.perf_counter() + length
+        if transactional:
+            _check(_lib.rd_kafka_begin_transaction(handle))
+        while not count or time.perf_counter() < end:
+            taken = _lib.rd_kafka_produce_batch(client._topic, 0, _FLAG_PARTITION, batch, records)
+            count += taken
+            if taken < records:
+                _lib.rd_kafka_poll(handle, 2)
+        if transactional:
+            _check(_lib.rd_kafka_commit_transaction(handle, -1))
+        elif _lib.rd_kafka_flush(handle, 60_000):
+            raise RuntimeError("records were not answered within a minute")
+        return count
+
+    if transactional:
+        _check(_lib.rd_kafka_init_transactions(handle, 60_000))
+    one_round(0)  # It waits for connections and the producer id.
+    sent, started = 0, time.perf_counter()
+    while (elapsed := time.perf_counter() - started) < seconds:
+        sent += one_round(round_seconds)
     client.close()
     return sent, elapsed
 

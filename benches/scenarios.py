@@ -15,7 +15,7 @@ from typing import TypeVar
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
-from benches import clients, cluster_limits, fixture, measures, record_checks, replication
+from benches import clients, cluster_limits, fixture, measures, record_checks, replication, transactions
 from benches.brokers import RELAXED, Measured, Minimal, Rivven, Tansu, tansu_binary
 from benches.command_line import command_line
 from benches.compare import ROOT, Candidate, compare
@@ -79,6 +79,10 @@ class Scenarios:
     def clients(self) -> None:
         """Python programs on `rivven_client`, confluent-kafka and aiokafka."""
         clients.run(self._report)
+
+    def transactions(self) -> None:
+        """Short and long transactions beside Apache Kafka, and the cost of read_committed."""
+        transactions.measure(self._report, self._directory / "transactions", self._seconds)
 
     def cluster(self) -> None:
         """Three copies on three nodes, beside Apache Kafka."""
