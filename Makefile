@@ -63,7 +63,7 @@ bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 nightly: coverage  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py test $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
-		RIVVEN_TLS_SWAPS=1000 RIVVEN_CLUSTER_ROUNDS=100 RIVVEN_TEST_FORK=0 \
+		RIVVEN_TLS_SWAPS=1000 RIVVEN_CLUSTER_ROUNDS=100 RIVVEN_TRANSACTION_RUNS=10000 RIVVEN_TEST_FORK=0 \
 		$(PYTEST) $(PARALLEL) --timeout 14400 $(TESTS)
 
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has

@@ -119,6 +119,8 @@ class _Wanted:
     def look(self, cap: int) -> int:
         """The number of bytes added since the last call."""
         partition, before = self.partition, self.available
+        if self.offset >= partition.high_watermark:
+            return 0
         self.available = partition.log.reader.bytes_available(self.offset, self.bound, cap)
         return self.available - before
 
@@ -337,8 +339,9 @@ class FetchHandler:
             return
         available = 0
         for want in wanted:
-            log, end = want.partition.log, want.bound
-            if want.offset < end and (want.role is None or not want.moved):
+            end = want.partition.high_watermark
+            if want.offset < end and want.offset < want.bound and (want.role is None or not want.moved):
+                log = want.partition.log
                 # The index finds a place before the bound. That would cut most transactions short.
                 end = log.written_end if log.transactions else end
                 available += log.reader.bytes_available(want.offset, end, min(want.max_bytes, limit))
@@ -359,11 +362,9 @@ class FetchHandler:
 
     async def _read_one(self, want: _Wanted, left: int, *, at_least_one: bool) -> int:
         partition, entry = want.partition, want.entry
-        upper_bound = want.bound
-        transactions = (
-            partition.log.transactions if want.committed_only and want.offset < upper_bound else None
-        )
-        forgotten_end = transactions.forgotten_end if transactions else 0
+        upper_bound, transactions, forgotten_end = partition.high_watermark, None, 0
+        if want.offset < upper_bound and want.committed_only and (transactions := partition.log.transactions):
+            upper_bound, forgotten_end = want.bound, transactions.forgotten_end
         budget = min(want.max_bytes, left)
         buffers: list[Any] = []
         size, offset = 0, want.offset
@@ -475,4 +476,4 @@ def check_leader_epoch(partition: Partition, epoch: int) -> None:
 def _fill_ends(entry: Any, partition: Partition) -> None:
     entry.high_watermark = partition.high_watermark
     entry.last_stable_offset = partition.log.stable_end(partition.high_watermark)
-    entry.log_start_offset = partition.log_start_offset
+    entry.log_start_offset = partition.log.log_start_offset

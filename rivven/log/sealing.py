@@ -230,7 +230,10 @@ def seal_into(
 
 
 def _clear_marker(batch: memoryview) -> bytes:
-    marker = read_marker(batch, 0, parse_header(batch))
+    header = parse_header(batch)
+    if not header.is_transactional:
+        return bytes(4)
+    marker = read_marker(batch, 0, header)
     return _crc.pack(marker.coordinator_epoch << 1 | marker.commit)
 
 

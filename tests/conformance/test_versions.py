@@ -153,7 +153,7 @@ def stranger(plain: Connection) -> Iterator[Client]:
         yield client
 
 
-@pytest.mark.parametrize("version", [5, 9, 32767])
+@pytest.mark.parametrize("version", [6, 9, 32767])
 def test_too_new_api_versions_is_answered_in_version_0(
     stranger: Client, plain: Connection, version: int
 ) -> None:
@@ -170,6 +170,21 @@ def test_too_new_api_versions_is_answered_in_version_0(
     assert stranger.call(ApiKey.API_VERSIONS, 4, case.request(4, None)).error_code == 0  # type: ignore[arg-type]
     assert plain.account is not None
     stranger.login(plain.account)
+
+
+def test_a_client_that_expects_another_broker_is_told_so(admin: Client, stranger: Client) -> None:
+    own = admin.metadata().cluster_id
+    for cluster_id, node_id, code in (
+        (own, 2, ErrorCode.REBOOTSTRAP_REQUIRED),
+        ("other", 1, ErrorCode.REBOOTSTRAP_REQUIRED),
+        (own, -1, ErrorCode.INVALID_REQUEST),
+        (None, 1, ErrorCode.INVALID_REQUEST),
+        (own, 1, ErrorCode.NONE),
+    ):
+        request = m.ApiVersionsRequest(
+            client_software_name="a", client_software_version="1", cluster_id=cluster_id, node_id=node_id
+        )
+        assert stranger.call(ApiKey.API_VERSIONS, 5, request).error_code == code
 
 
 def test_a_nonsense_software_name_is_refused_and_the_connection_goes_on(stranger: Client) -> None:

@@ -20,7 +20,7 @@ from tests.shipped.on_disk import segments
 
 pytestmark = pytest.mark.durability
 
-RUNS = int(os.environ.get("RIVVEN_TRANSACTION_RUNS", "60"))
+RUNS = int(os.environ.get("RIVVEN_TRANSACTION_RUNS", "50"))
 RUNS_PER_BROKER = min(RUNS // 2, 250)
 
 

@@ -25,8 +25,13 @@ FILLED = 8
 """Random instances of each (message, version): 2,900 round trips in about ten seconds."""
 
 
+NEWER_THAN_KIO = {(18, 5)}
+
+
 def _oracle_class(layout: Layout) -> Any:
     key = layout.message.__api_key__  # type: ignore[attr-defined]
+    if (key, layout.version) in NEWER_THAN_KIO:
+        pytest.skip("kio does not have this version of Kafka 4.4; the Java client's tests use it")
     load = (
         kio_index.load_request_schema
         if issubclass(layout.message, m.Request)

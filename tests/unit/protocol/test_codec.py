@@ -98,8 +98,8 @@ def test_malformed_request_headers(raw: bytes) -> None:
 
 
 def test_api_versions_above_the_maximum_reads_eight_bytes_only() -> None:
-    raw = bytes([0, 18, 0, 5, 0, 0, 0, 42]) + b"\xff\xff whatever v5 is"
-    assert codec.parse_request_header(raw) == (RequestHeader(18, 5, 42, None), len(raw))
+    raw = bytes([0, 18, 0, 6, 0, 0, 0, 42]) + b"\xff\xff whatever v6 is"
+    assert codec.parse_request_header(raw) == (RequestHeader(18, 6, 42, None), len(raw))
 
 
 def test_what_follows_the_last_field_of_a_request_is_ignored() -> None:

@@ -35,7 +35,7 @@ def test_an_unknown_version_is_answered_in_the_layout_of_version_0() -> None:
     frame = versions.unsupported_version_frame(bytes([0, 18, 0, 9, 1, 2, 3, 4]) + b"\xff" * 20)
     assert frame[:8] == bytes([0, 0, 0, 16, 1, 2, 3, 4])
     answer = codec.parse_response(ApiKey.API_VERSIONS, 0, frame, 8)
-    entry = m.ApiVersionsResponse.ApiVersion(api_key=18, min_version=0, max_version=4)
+    entry = m.ApiVersionsResponse.ApiVersion(api_key=18, min_version=0, max_version=5)
     assert answer == m.ApiVersionsResponse(error_code=35, api_keys=[entry])
 
 
