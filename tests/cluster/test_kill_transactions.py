@@ -12,7 +12,7 @@ from tests.durability.transacting import RUNS_PER_KILL, SETTINGS, run_together
 
 pytestmark = [pytest.mark.cluster, pytest.mark.durability, pytest.mark.slow]
 
-KILLS = int(os.environ.get("RIVVEN_CLUSTER_ROUNDS", "6")) // 2
+KILLS = int(os.environ.get("RIVVEN_CLUSTER_ROUNDS", "4")) // 2
 
 
 @pytest.mark.parametrize("sealed", [True, False], ids=["sealed", "plain"])

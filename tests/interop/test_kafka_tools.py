@@ -155,7 +155,7 @@ def test_offsets_and_records(run: Run, topic: str, tmp_path: Path) -> None:
 
 def test_cluster_tools(run: Run, broker: ShippedBroker, topic: str) -> None:
     assert broker.ready["cluster_id"] in run("kafka-cluster", "cluster-id")
-    assert "Produce(0): 0 to 11" in run("kafka-broker-api-versions")
+    assert "Produce(0): 0 to 13" in run("kafka-broker-api-versions")
     described = run("kafka-log-dirs", "--describe", "--topic-list", topic)
     assert f'"{topic}-0"' in described
     assert "No partition reassignments found." in run("kafka-reassign-partitions", "--list")
