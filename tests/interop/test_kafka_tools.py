@@ -17,6 +17,7 @@ pytestmark = pytest.mark.nightly
 TOOLS = {
     "kafka-topics": "org.apache.kafka.tools.TopicCommand",
     "kafka-configs": "kafka.admin.ConfigCommand",
+    "kafka-client-metrics": "org.apache.kafka.tools.ClientMetricsCommand",
     "kafka-acls": "org.apache.kafka.tools.AclCommand",
     "kafka-consumer-groups": "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
     "kafka-groups": "org.apache.kafka.tools.GroupsCommand",
@@ -156,6 +157,7 @@ def test_offsets_and_records(run: Run, topic: str, tmp_path: Path) -> None:
 def test_cluster_tools(run: Run, broker: ShippedBroker, topic: str) -> None:
     assert broker.ready["cluster_id"] in run("kafka-cluster", "cluster-id")
     assert "Produce(0): 0 to 13" in run("kafka-broker-api-versions")
+    assert not run("kafka-client-metrics", "--list").strip()
     described = run("kafka-log-dirs", "--describe", "--topic-list", topic)
     assert f'"{topic}-0"' in described
     assert "No partition reassignments found." in run("kafka-reassign-partitions", "--list")
