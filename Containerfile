@@ -19,7 +19,9 @@ COPY --from=rust /wheels /
 
 FROM ${BASE} AS build
 # With a compiler the checks of produced records are compiled; without one they run in Python.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*
+# Debian's own Python has its headers in a separate package.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
+    $(test -x /usr/bin/python3 && echo libpython3-dev)
 WORKDIR /source
 COPY requirements-build.lock requirements.lock requirements-uvloop.lock pyproject.toml README.md LICENSE ./
 RUN python3 -m venv /opt/rivven \

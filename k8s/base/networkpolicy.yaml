@@ -26,3 +26,11 @@ spec:
           protocol: UDP
         - port: 53
           protocol: TCP
+    # For commands that an operator runs inside the pod.
+    - to:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: rivven
+      ports:
+        - port: kafka
+        - port: admin

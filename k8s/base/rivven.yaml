@@ -3,7 +3,7 @@ data_dir: /var/lib/rivven/data
 listeners:
   - name: main
     bind: 0.0.0.0:9092
-    advertised: rivven:9092 # clients of other namespaces: rivven.NAMESPACE.svc.cluster.local:9092
+    advertised: rivven:9092 # For clients of other namespaces, see k8s/README.md.
     protocol: sasl_ssl
 server:
   tls:

@@ -3,6 +3,8 @@ apiVersion: v1
 kind: Service
 metadata:
   name: rivven
+  labels:
+    app.kubernetes.io/component: bootstrap
 spec:
   selector:
     app.kubernetes.io/name: rivven

@@ -13,8 +13,8 @@ spec:
       serviceAccountName: rivven
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A stop flushes and leaves the mark that makes the next start instant; it gives up by itself after 30 s.
-      terminationGracePeriodSeconds: 45
+      # A stop flushes and leaves the mark that makes the next start instant; it gives up by itself after 60 s.
+      terminationGracePeriodSeconds: 70
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -27,6 +27,10 @@ spec:
         - name: rivven
           image: rivven
           args: [server, --config, /etc/rivven/rivven.yaml]
+          env:
+            # A profile made with `kubectl exec` holds a password, which must not reach the volume or its backups.
+            - name: XDG_CONFIG_HOME
+              value: /tmp
           ports:
             - name: kafka
               containerPort: 9092
@@ -39,14 +43,17 @@ spec:
               drop: [ALL]
           # Recovering the logs of a large disk after a crash takes a while; clients are served afterwards.
           startupProbe:
-            httpGet: &ready
+            httpGet:
               path: /readyz
               port: admin
               scheme: HTTPS
             periodSeconds: 2
             failureThreshold: 450
           readinessProbe:
-            httpGet: *ready
+            httpGet:
+              path: /readyz
+              port: admin
+              scheme: HTTPS
             periodSeconds: 10
             timeoutSeconds: 5
           # A log that failed to reach the disk stays offline until the process starts anew.

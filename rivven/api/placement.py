@@ -127,7 +127,9 @@ class PlacementHandlers:
                     await turn.next()
             if turn.over():
                 await turn.next()
-        await self._submit(partial(Reassign, keep_factor=not request.allow_replication_factor_change), changes)
+        await self._submit(
+            partial(Reassign, keep_factor=not request.allow_replication_factor_change), changes
+        )
         return response
 
     async def list_partition_reassignments(self, _context: RequestContext, request: Any) -> Any:

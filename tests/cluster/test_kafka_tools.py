@@ -99,7 +99,9 @@ def test_unregistering_a_node_without_replicas(cluster, run):
     cluster.start(4)
     assert cluster[4].stop() == 0
     cluster.until(
-        lambda: re.search(r"(?m)^4 .* fenced", run("ClusterTool", "--include-fenced-brokers", before="list-endpoints"))
+        lambda: re.search(
+            r"(?m)^4 .* fenced", run("ClusterTool", "--include-fenced-brokers", before="list-endpoints")
+        )
     )
     run("ClusterTool", "--id 4", before="unregister")
     cluster.until(lambda: not cluster.quorum().observers)

@@ -157,7 +157,7 @@ def test_a_user_may_what_rules_say(web: Web, admin: Client, user: Account) -> No
 def test_probes_need_nothing_and_tell_nothing(web: Web) -> None:
     nobody = web.as_nobody()
     assert nobody.get("/healthz").json == {"healthy": True}
-    assert nobody.get("/readyz").json == {"ready": True}
+    assert nobody.get("/readyz").json == nobody.get("/syncedz").json == {"ready": True}
     refused(nobody.get("/metrics"), 401)
 
 

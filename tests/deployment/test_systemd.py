@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 import subprocess
@@ -12,7 +13,10 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.deployment.sites import section
+from tests.dev.runbook import Operator
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.pki import make_pki
 
 
 @pytest.mark.parametrize(
@@ -35,6 +39,20 @@ def test_a_socket_that_is_gone_costs_only_a_warning(tmp_path, monkeypatch):
     with ShippedBroker(tmp_path) as broker:
         assert broker.stop() == 0
     assert "systemd could not be notified" in broker.logged()
+
+
+@pytest.mark.nightly
+def test_the_unit_finds_the_first_user_of_the_manual(private_path):
+    """The lines that would change this machine's users and services are left out."""
+    text = section("Under systemd")[0] + (ROOT / "deploy/rivven.service").read_text()
+    init, check, start = re.findall(r"/opt/rivven/bin/(rivven .*)", text)
+    operator = Operator(private_path)
+    make_pki(operator.etc / "tls")
+    operator.saves("/etc/rivven/rivven.yaml", (ROOT / "config/production.yaml").read_text())
+    operator.types(f"{init}; {check}")
+    operator.serves(start)
+    operator.stops()
+    assert operator.ready["event"] == "ready"
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")

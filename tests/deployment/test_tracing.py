@@ -8,11 +8,13 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from rivven.app.tracing import Tracing
 from rivven.config.models import Config
+from tests.deployment.sites import section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 
@@ -39,7 +41,8 @@ def collector():
 
 
 def traced(directory, port, ratio=1):
-    tracing = {"endpoint": f"http://127.0.0.1:{port}/v1/traces", "sample_ratio": ratio}
+    tracing = yaml.safe_load(section("Traces")[0].replace(":4318", f":{port}"))["tracing"]
+    tracing["sample_ratio"] = ratio
     return ShippedBroker(directory, settings=SETTINGS, extra={"tracing": tracing})
 
 
@@ -96,7 +99,7 @@ def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path, monkey
     assert "Traceback" not in broker.logged()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_only_a_broker_that_traces_needs_the_packages(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['opentelemetry.sdk'] = None")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

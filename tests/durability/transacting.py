@@ -13,6 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
+
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from tests.conformance.answers import error_codes
+from tests.conformance.client import Client
 from tests.conformance.transactional import (
     PASSING,
     Transactional,
@@ -22,11 +27,6 @@ from tests.conformance.transactional import (
     until,
     worst,
 )
-
-from rivven.errors import ErrorCode as E
-from rivven.protocol import messages as m
-from tests.conformance.answers import error_codes
-from tests.conformance.client import Client
 from tests.conformance.wire import Closed
 from tests.durability.history import Attempt, History
 from tests.interop.reference import SLICE_SECONDS, TO_THE_END

@@ -137,7 +137,9 @@ async def test_a_move_keeps_the_factor_on_request(node):
 async def test_fenced_brokers_are_listed_on_request(node):
     await node.fence(2)
     for asked, more in ((False, {}), (True, {2: True})):
-        answer = await node.call(ApiKey.DESCRIBE_CLUSTER, 2, m.DescribeClusterRequest(include_fenced_brokers=asked))
+        answer = await node.call(
+            ApiKey.DESCRIBE_CLUSTER, 2, m.DescribeClusterRequest(include_fenced_brokers=asked)
+        )
         assert {each.broker_id: each.is_fenced for each in answer.brokers} == {1: False, 3: False} | more
 
 

@@ -1,0 +1,124 @@
+# docs/operations.md says what to do about each alert, and how to use this file without the Prometheus Operator.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: rivven
+spec:
+  groups:
+    - name: rivven
+      rules:
+        - alert: RivvenDown
+          expr: up{job="rivven"} == 0 or absent(up{job="rivven"})
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: A broker cannot be scraped.
+        - alert: RivvenNoQuorum
+          expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A node reaches no majority of the voters.
+        - alert: RivvenNodeMissing
+          expr: rivven_cluster_nodes_alive < rivven_cluster_nodes
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A node of the cluster does not serve.
+        - alert: RivvenPartitionsWithoutLeader
+          expr: rivven_cluster_partitions_without_leader > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some partitions can be neither read nor written.
+        - alert: RivvenPartitionsBelowMinimum
+          expr: rivven_partitions_below_minimum > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some partitions have too few synced copies to take writes.
+        - alert: RivvenPartitionsUnderReplicated
+          expr: rivven_partitions_under_replicated > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Some copies are behind their leaders.
+        - alert: RivvenPartitionsOffline
+          expr: rivven_partitions_offline > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some logs of a broker are offline.
+        - alert: RivvenDiskFilling
+          expr: rivven_disk_free_bytes / (rivven_disk_free_bytes + rivven_log_bytes) < 0.2
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Less than a fifth of the room for records is free.
+        - alert: RivvenDiskFull
+          expr: rivven_disk_free_bytes < 512 * 1024 * 1024
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Less than 512 MiB of the disk is free.
+        - alert: RivvenDiskSlow
+          expr: rate(rivven_commit_seconds_sum[5m]) / rate(rivven_commit_seconds_count[5m]) > 0.25
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A round of syncs takes more than 250 ms on average.
+        - alert: RivvenOverloaded
+          expr: rate(rivven_loop_stall_seconds_sum[5m]) / rate(rivven_loop_stall_seconds_count[5m]) > 0.05
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: The event loop is more than 50 ms late on average.
+        - alert: RivvenConnectionsRefused
+          expr: rate(rivven_connections_refused_total[5m]) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A limit keeps turning connections away.
+        - alert: RivvenRequestsFailing
+          # The series appears with the first failure, which increase() would miss.
+          expr: rivven_requests_failed_total > 0 unless rivven_requests_failed_total == rivven_requests_failed_total offset 15m
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: A request ended in an unexpected error.
+        - alert: RivvenLoginsFailing
+          expr: rate(rivven_authentication_failures_total[5m]) > 0.2
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: More than 12 logins a minute fail.
+        - alert: RivvenCertificateExpiring
+          expr: rivven_tls_expiry_days < 14
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A certificate ends within 14 days.
+        - alert: RivvenFileRefused
+          expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A changed file was refused, and its old content still counts.
+        - alert: RivvenAuditOutputFailing
+          expr: rivven_audit_output_healthy == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: An output of the audit trail takes no lines.
+        - alert: RivvenKeysUnavailable
+          expr: rivven_topics_without_keys > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: Some topics are offline because their keys cannot be fetched.
+        - alert: RivvenCompactionStopped
+          expr: rivven_uncleanable_partitions > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Some partitions are not compacted because they are damaged.

@@ -1,0 +1,16 @@
+# A cluster of three nodes. docs/operations.md has the steps of its first start.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources:
+  - ../base
+  - services.yaml
+  - networkpolicy.yaml
+  - disruptionbudget.yaml
+labels:
+  - pairs:
+      app.kubernetes.io/name: rivven
+patches:
+  - path: statefulset.yaml
+  - target: {kind: Service, name: rivven-nodes}
+    patch: |
+      - {op: add, path: /spec/ports/-, value: {name: peers, port: 9393, targetPort: peers}}

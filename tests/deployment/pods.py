@@ -1,0 +1,184 @@
+"""Runs the pods of a rendered StatefulSet as a kubelet would, with bubblewrap. It takes root on Linux.
+
+Command, variables, user, mounts and probes come from the manifests. The broker is process 1 on a read-only
+root, without capabilities. Only addresses are changed: all pods share 127.0.0.1, with ports of their own.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import re
+import signal
+import ssl
+import subprocess
+import sys
+import tempfile
+from contextlib import closing, suppress
+from pathlib import Path
+
+from tests.architecture.source import PACKAGES, ROOT
+from tests.cluster.machines import until
+from tests.deployment.programs import required, run
+from tests.shipped.command import RIVVEN
+from tests.shipped.ports import free_port
+
+_SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache")
+_PROJECT = (sys.base_prefix, sys.prefix, *(ROOT / package for package in PACKAGES))
+
+CHECKOUT = {
+    "Files": {Path(path): path for path in (*_SYSTEM, *_PROJECT)},
+    "Env": [f"PATH={RIVVEN.parent}:/usr/bin:/bin", "HOME=/var/lib/rivven"],
+    "Entrypoint": ["rivven"],
+    "WorkingDir": "/var/lib/rivven",
+}
+"""This installation in the place of an image."""
+
+
+class Pod:
+    def __init__(self, site, index):
+        self.site, self.index, self.name = site, index, f"rivven-{index}"
+        self.volume, self.log = site.directory / f"data-{self.name}", site.directory / f"{self.name}.log"
+        self.ports = {port["name"]: free_port() for port in self.container["ports"]}
+        self.process = self.revision = None
+
+    @property
+    def spec(self):
+        return self.site.stateful_set["template"]["spec"]
+
+    @property
+    def container(self):
+        return self.spec["containers"][0]
+
+    @property
+    def labels(self):
+        own = {
+            "statefulset.kubernetes.io/pod-name": self.name,
+            "apps.kubernetes.io/pod-index": str(self.index),
+        }
+        return self.site.stateful_set["template"]["metadata"]["labels"] | own
+
+    @property
+    def running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def start(self, *wrapper):
+        """`wrapper` is a command that runs the rest."""
+        self.revision = self.site.stateful_set["template"]
+        self.scratch = Path(tempfile.mkdtemp(dir=self.site.directory))
+        self.volume.mkdir(exist_ok=True)
+        if group := self.spec["securityContext"].get("fsGroup"):
+            os.chown(self.volume, 0, group)
+            self.volume.chmod(0o2775)
+        self.refresh()
+        command = self.container.get("command", self.site.image["Entrypoint"]) + self.container["args"]
+        reading, writing = os.pipe()
+        with self.log.open("w") as log, open(reading) as info:
+            command = self.inside(command, "--info-fd", str(writing), *wrapper)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, pass_fds=[writing])
+            os.close(writing)
+            self.pid = json.load(info)["child-pid"]
+
+    def refresh(self):
+        """Write Secrets and ConfigMaps as the kubelet does: into a new directory, then swap `..data`."""
+        for volume in self.spec["volumes"]:
+            folder = self.scratch / volume["name"]
+            folder.mkdir(exist_ok=True)
+            folder.chmod(0o1777)
+            if source := volume.get("secret") or volume.get("configMap"):
+                version = Path(tempfile.mkdtemp(prefix="..", dir=folder))
+                version.chmod(0o755)
+                for name, text in self.site.data[source.get("secretName") or source["name"]].items():
+                    (version / name).write_text(self.localised(text))
+                    (version / name).chmod(source.get("defaultMode", 0o644))
+                    os.chown(version / name, 0, self.spec["securityContext"]["runAsGroup"])
+                    with suppress(FileExistsError):
+                        (folder / name).symlink_to(f"..data/{name}")
+                (folder / "..data_tmp").symlink_to(version.name)
+                (folder / "..data_tmp").replace(folder / "..data")
+        names = {address.partition(":")[0] for address in self.site.addresses(self)}
+        (self.scratch / "hosts").write_text(f"127.0.0.1 localhost {' '.join(names)}\n")
+        (self.scratch / "nsswitch.conf").write_text("hosts: files\n")
+
+    def localised(self, text):
+        """Raises KeyError for an address that no container port or service of the manifests has."""
+        own = {str(port["containerPort"]): self.ports[port["name"]] for port in self.container["ports"]}
+        text = re.sub(r"0\.0\.0\.0:(\d+)", lambda bind: f"127.0.0.1:{own[bind[1]]}", text)
+        return re.sub(r"(rivven[\w.-]*):\d+", lambda at: f"{at[1]}:{self.site.addresses(self)[at[0]]}", text)
+
+    def environment(self):
+        fields = {f"metadata.labels['{name}']": value for name, value in self.labels.items()}
+        fields |= {"metadata.name": self.name, "status.podIP": "127.0.0.1"}
+        found = {}
+        for variable in self.container["env"]:
+            match variable:
+                case {"name": name, "value": value}:
+                    found[name] = self.localised(re.sub(r"\$\((\w+)\)", lambda used: found[used[1]], value))
+                case {"name": name, "valueFrom": {"fieldRef": field}}:
+                    found[name] = fields[field["fieldPath"]]
+                case {"name": name, "valueFrom": {"configMapKeyRef": source}}:
+                    if source["name"] in self.site.data or not source.get("optional"):
+                        found[name] = self.site.data[source["name"]][source["key"]]
+        return found
+
+    def inside(self, command, *more):
+        """The command line that runs `command` in this pod."""
+        image, user = self.site.image, self.spec["securityContext"]
+        line = [required("bwrap"), "--unshare-pid", "--as-pid-1", "--new-session", "--die-with-parent"]
+        line += ["--cap-add", "ALL", "--proc", "/proc", "--dev", "/dev", "--clearenv"]  # setpriv drops them.
+        for mount in self.container["volumeMounts"]:
+            source = self.volume if mount["name"] == "data" else self.scratch / mount["name"]
+            line += _bind(source, mount["mountPath"], "--ro-bind" if mount.get("readOnly") else "--bind")
+        names = {f"/etc/{name}": self.scratch / name for name in ("hosts", "nsswitch.conf")}
+        for target, source in (image["Files"] | names).items():
+            line += _bind(source, target, "--ro-bind-try")
+        for variable in (*(entry.split("=", 1) for entry in image["Env"]), *self.environment().items()):
+            line += ["--setenv", *variable]
+        line += ["--chdir", image["WorkingDir"], "--remount-ro", "/", *more]
+        line += ["setpriv", f"--reuid={user['runAsUser']}", f"--regid={user['runAsGroup']}", "--clear-groups"]
+        return [
+            *line,
+            "--inh-caps=-all",
+            "--bounding-set=-all",
+            "--no-new-privs",
+            "--pdeathsig=keep",
+            *command,
+        ]
+
+    def execute(self, line, text=""):
+        return run(*self.inside(self.localised(line).split()), input=text, timeout=100)
+
+    def passes(self, probe):
+        """The kubelet asks by the pod's address, and does not look at the certificate."""
+        assert self.running, self.log.read_text()
+        request = self.container[probe]["httpGet"]
+        assert request["scheme"] == "HTTPS"
+        port, context = self.ports[request["port"]], ssl._create_unverified_context()
+        with closing(http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=context)) as web:
+            try:
+                web.request("GET", request["path"])
+                return web.getresponse().status == 200
+            except OSError:
+                return False
+
+    def wait_until_ready(self):
+        until(lambda: all(map(self.passes, ("startupProbe", "readinessProbe", "livenessProbe"))))
+
+    def signal(self, number):
+        if self.running:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+
+def _bind(source, target, how):
+    """The parents are made first, or bubblewrap would close them to other users."""
+    return ["--dir", Path(target).parent, how, source, target]
+
+
+def stop(*pods):
+    pods = [pod for pod in pods if pod.running]
+    for pod in pods:
+        pod.signal(signal.SIGTERM)
+    for pod in pods:
+        assert pod.process.wait(pod.spec["terminationGracePeriodSeconds"]) == 0, pod.log.read_text()

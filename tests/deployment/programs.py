@@ -1,0 +1,70 @@
+"""The programs of other projects that these tests run. Missing ones are installed into the user's cache."""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "rivven-tests"
+
+# The package at conda-forge, and the Go module for machines without micromamba.
+SOURCES = {
+    "kustomize": ("kustomize=5.8.1", "sigs.k8s.io/kustomize/kustomize/v5@v5.6.0"),
+    "helm": ("kubernetes-helm=4.2.0", None),
+}
+
+
+def run(*command, **options):
+    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    assert done.returncode == 0, f"{command[-12:]}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
+    return done.stdout
+
+
+def required(name):
+    return shutil.which(name) or pytest.skip(f"{name} is not installed")
+
+
+@functools.cache
+def program(name):
+    if found := shutil.which(name):
+        return found
+    folder = CACHE / (name if name in SOURCES else "prometheus")
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            _install(folder)
+            (folder / "complete").touch()
+    return next(folder.glob(f"**/bin/{name}"))
+
+
+def _install(folder):
+    package, module = SOURCES.get(folder.name, (None, None))
+    if package and shutil.which("micromamba"):
+        run("micromamba", "create", "-y", "-p", folder, "-c", "conda-forge", package)
+    elif module and shutil.which("go"):
+        run("go", "install", module, env=os.environ | {"GOBIN": str(folder / "bin")})
+    elif not package and shutil.which("apt-get"):
+        # Debian's package is only unpacked, because installing it would start a service.
+        folder.mkdir()
+        run("apt-get", "download", folder.name, cwd=folder)
+        run("dpkg-deb", "--extract", *folder.glob("*.deb"), folder)
+    else:
+        pytest.skip(f"{folder.name} is not installed")
+
+
+def by_name(text):
+    """Manifests by `Kind/name`."""
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text)}
+
+
+def kustomize(folder):
+    return by_name(run(program("kustomize"), "build", folder))

@@ -1,0 +1,76 @@
+"""promtool shows that each alert fires on its cause, and only then. The manual's test has real metrics."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+import yaml
+
+from tests.architecture.source import ROOT
+from tests.deployment.programs import program, run
+from tests.deployment.sites import PAGE
+
+SPEC = yaml.safe_load((ROOT / "k8s/monitoring/alerts.yaml").read_text())["spec"]
+RULES = {rule["alert"]: rule for rule in SPEC["groups"][0]["rules"]}
+
+# An alert, a metric, and its healthy and its alarming series: a start, and what each minute adds.
+CAUSES = [
+    ("Down", "up", "1+0", "0+0"),
+    ("NoQuorum", "rivven_cluster_has_leader", "1+0", "0+0"),
+    ("NoQuorum", "rivven_cluster_leased", "1+0", "0+0"),
+    ("NodeMissing", "rivven_cluster_nodes_alive", "3+0", "2+0"),
+    ("NodeMissing", "rivven_cluster_nodes", "3+0", "4+0"),
+    ("PartitionsWithoutLeader", "rivven_cluster_partitions_without_leader", "0+0", "1+0"),
+    ("PartitionsBelowMinimum", "rivven_partitions_below_minimum", "0+0", "1+0"),
+    ("PartitionsUnderReplicated", "rivven_partitions_under_replicated", "0+0", "1+0"),
+    ("PartitionsOffline", "rivven_partitions_offline", "0+0", "1+0"),
+    ("DiskFilling", "rivven_log_bytes", "1e9+0", "5e9+0"),
+    ("DiskFull", "rivven_disk_free_bytes", "1e9+0", "5e8+0"),
+    ("DiskSlow", "rivven_commit_seconds_sum", "0+20", "0+30"),
+    ("DiskSlow", "rivven_commit_seconds_count", "0+100", "0+70"),
+    ("Overloaded", "rivven_loop_stall_seconds_sum", "0+4", "0+6"),
+    ("Overloaded", "rivven_loop_stall_seconds_count", "0+100", "0+70"),
+    ("ConnectionsRefused", "rivven_connections_refused_total", "5+0", "0+1"),
+    ("RequestsFailing", "rivven_requests_failed_total", "1+0", "_x15 1+0"),
+    ("LoginsFailing", "rivven_authentication_failures_total", "0+11", "0+13"),
+    ("CertificateExpiring", "rivven_tls_expiry_days", "15+0", "13+0"),
+    ("FileRefused", "rivven_tls_refused", "0+0", "1+0"),
+    ("FileRefused", "rivven_followed_file_refused", "0+0", "1+0"),
+    ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
+    ("KeysUnavailable", "rivven_topics_without_keys", "0+0", "1+0"),
+    ("CompactionStopped", "rivven_uncleanable_partitions", "0+0", "1+0"),
+]
+
+
+def case(series, *firing):
+    expected = [{"labels": f'{{alertname="Rivven{name}"}}', "value": 1} for name in firing]
+    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    return {
+        "interval": "1m",
+        "input_series": [
+            {"series": f'{name}{{job="rivven"}}', "values": f"{values}x20"} for name, values in series.items()
+        ],
+        "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
+    }
+
+
+@pytest.mark.interop
+@pytest.mark.slow
+def test_each_cause_fires_its_alert_and_no_other(tmp_path):
+    assert {f"Rivven{name}" for name, *_ in CAUSES} == set(RULES)
+    healthy = {metric: values for _, metric, values, _ in CAUSES}
+    cases = [case(healthy), case({}, "Down")]
+    cases += [case(healthy | {metric: alarming}, name) for name, metric, _, alarming in CAUSES]
+    (tmp_path / "rules.json").write_text(json.dumps(SPEC))
+    (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": cases}))
+    run(program("promtool"), "check", "rules", tmp_path / "rules.json")
+    run(program("promtool"), "test", "rules", tmp_path / "cases.json")
+
+
+def test_the_manual_explains_every_alert():
+    rows = re.findall(r"^\| `(Rivven\w+)` \| (\w+) \| (.+?) \| .+ \|$", PAGE.read_text(), re.MULTILINE)
+    assert rows == [
+        (name, rule["labels"]["severity"], rule["annotations"]["summary"]) for name, rule in RULES.items()
+    ]

@@ -1,0 +1,134 @@
+"""The manifests as documents: their schemas, what their selectors select, and the chart beside the base."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from rivven import __version__
+from rivven.config.load import load
+from tests.architecture.source import ROOT
+from tests.deployment.programs import by_name, kustomize, program, required, run
+from tests.deployment.sites import Site
+
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]  # The first run may compile Go programs.
+
+KUBERNETES = "1.33"
+CUSTOM = {"Certificate", "Issuer", "ServiceMonitor", "PrometheusRule"}
+
+
+@pytest.fixture(scope="module", params=["base", "three-nodes"])
+def site(request, tmp_path_factory):
+    site = Site(tmp_path_factory.mktemp("site"), request.param)
+    site.apply()
+    return site
+
+
+@pytest.mark.nightly
+def test_kubernetes_takes_the_manifests(site):
+    import kubernetes_validate
+
+    for manifest in site.manifests.values():
+        if manifest["kind"] not in CUSTOM:
+            kubernetes_validate.validate(manifest, KUBERNETES, strict=True)
+    broken = site.manifests["StatefulSet/rivven"] | {"spec": {"replicas": "many"}}
+    with pytest.raises(kubernetes_validate.ValidationError):
+        kubernetes_validate.validate(broken, KUBERNETES, strict=True)
+
+
+@pytest.mark.nightly
+def test_custom_resources_fit_the_go_types_of_their_projects(site, tmp_path):
+    checker = tmp_path / "checker"
+    run(
+        required("go"),
+        "build",
+        "-buildvcs=false",
+        "-o",
+        checker,
+        cwd=Path(__file__).with_name("resource_types"),
+    )
+    for kind in CUSTOM:
+        assert site.of_kind(kind)
+        for manifest in site.of_kind(kind):
+            run(checker, input=json.dumps(manifest))
+            with pytest.raises(AssertionError, match="unknown field"):
+                run(checker, input=json.dumps(manifest | {"spec": {"secretname": "misspelt"}}))
+
+
+def test_the_pod_may_do_next_to_nothing(site):
+    pod = site.stateful_set["template"]["spec"]
+    assert pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] == 1000
+    assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+    [container] = pod["containers"]
+    assert container["securityContext"] == {
+        "allowPrivilegeEscalation": False,
+        "readOnlyRootFilesystem": True,
+        "capabilities": {"drop": ["ALL"]},
+    }
+    assert not any("subPath" in mount for mount in container["volumeMounts"]), "it would not follow renewals"
+
+
+def test_services_and_policies_are_about_the_brokers_alone(site):
+    for policy in site.of_kind("NetworkPolicy"):
+        assert policy["spec"]["podSelector"] == site.stateful_set["selector"]
+    names, own = [rule["to"] for rule in site.manifests["NetworkPolicy/rivven"]["spec"]["egress"]]
+    assert own == [{"podSelector": site.stateful_set["selector"]}]
+    assert names[0]["podSelector"]["matchLabels"] == {"k8s-app": "kube-dns"}
+    for service in site.of_kind("Service"):
+        name, wanted = service["metadata"]["name"], service["spec"]["selector"].items()
+        selected = [pod.name for pod in site.pods.values() if wanted <= pod.labels.items()]
+        assert selected == ([name] if name in site.pods else list(site.pods))
+
+
+def test_nodes_reach_each_other_and_no_machine_or_drain_takes_two(tmp_path):
+    site = Site(tmp_path)
+    brokers, pod = site.stateful_set["selector"], site.stateful_set["template"]["spec"]
+    assert site.manifests["PodDisruptionBudget/rivven"]["spec"] == {"maxUnavailable": 1, "selector": brokers}
+    [apart] = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert apart == {"topologyKey": "kubernetes.io/hostname", "labelSelector": brokers}
+    assert site.manifests["Service/rivven-nodes"]["spec"]["publishNotReadyAddresses"]
+    for direction, side in (("ingress", "from"), ("egress", "to")):
+        rules = [
+            rule for policy in site.of_kind("NetworkPolicy") for rule in policy["spec"].get(direction, ())
+        ]
+        assert [rule[side] for rule in rules if {"port": "peers"} in rule["ports"]] == [
+            [{"podSelector": brokers}]
+        ]
+
+
+def chart(*arguments, release="rivven", **options):
+    return by_name(run(program("helm"), "template", release, ROOT / "k8s/chart", *arguments, **options))
+
+
+def test_the_chart_equals_the_base():
+    # To restart the pod for a new configuration, kustomize puts a hash into a name, and Helm an annotation.
+    base = json.loads(re.sub(r"rivven-config-\w+", "rivven-config", json.dumps(kustomize(ROOT / "k8s/base"))))
+    made = chart()
+    template = made["StatefulSet/rivven"]["spec"]["template"]
+    assert list(template["metadata"].pop("annotations")) == ["checksum/config"]
+    for files in (manifests["ConfigMap/rivven-config"]["data"] for manifests in (base, made)):
+        files["rivven.yaml"] = yaml.safe_load(files["rivven.yaml"])
+    assert made == base
+    assert template["spec"]["containers"][0]["image"] == f"rivven:{__version__}"
+
+
+def test_every_value_of_the_chart_has_its_effect(tmp_path):
+    values = {
+        "image": {"repository": "own", "tag": "new"},
+        "storage": {"size": "1Ti", "className": "fast"},
+        "resources": {"limits": {"memory": "8Gi"}},
+        "config": {"broker": {"log.retention.bytes": 50_000_000_000}, "admin": {"names": ["console"]}},
+    }
+    made = chart("--values=-", release="events", input=json.dumps(values))
+    spec = made["StatefulSet/events"]["spec"]
+    [container], claim = spec["template"]["spec"]["containers"], spec["volumeClaimTemplates"][0]["spec"]
+    assert (container["image"], container["resources"]["limits"]) == ("own:new", {"memory": "8Gi"})
+    assert (claim["storageClassName"], claim["resources"]["requests"]) == ("fast", {"storage": "1Ti"})
+    (tmp_path / "rivven.yaml").write_text(made["ConfigMap/events-config"]["data"]["rivven.yaml"])
+    config = load(tmp_path / "rivven.yaml", {})
+    assert config.broker["log.retention.bytes"] == 50_000_000_000
+    assert config.admin_names == {"events", "console"}
