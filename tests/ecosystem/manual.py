@@ -1,0 +1,215 @@
+"""Follows `docs/ecosystem.md` in a test's directory, and runs the tools that it sets up.
+
+Only addresses, directories and passwords are replaced. All other settings and rights are those of the page.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    IsolationLevel,
+    KafkaError,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, OffsetSpec
+
+from tests.dev.runbook import blocks
+from tests.interop.reference import TO_THE_END, Reference
+from tests.shipped import trail
+from tests.shipped.command import RIVVEN, execute
+
+PAGE = Path(__file__).parents[2] / "docs/ecosystem.md"
+WAIT_SECONDS_MAX = 300
+AUDITED_AS = {"list": "describe", "describe": "describe-configs"}
+"""Most rights include that to see a name, so a grant of `describe` counts as used only for settings."""
+
+
+class Topics(Reference):
+    """The administrator, who feeds the tools and looks at what they wrote."""
+
+    def __init__(self, connection):
+        self.connection = connection
+        # When librdkafka 2.16 bootstraps again after a restart, it may keep a closed handle as a group's
+        # coordinator. Requests about that group are then never sent.
+        self.admin = AdminClient(connection.librdkafka(metadata_recovery_strategy="none"))
+
+    def write(self, topic, values, **fields):
+        errors = []
+        producer = Producer(self.connection.librdkafka(enable_idempotence=True))
+        for value in values:
+            producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error), **fields)
+        assert producer.flush(WAIT_SECONDS_MAX) == 0 and not any(errors), errors
+
+    def messages(self, topic):
+        """What a consumer can read now. That is nothing if the topic does not exist yet."""
+        described = self.admin.list_topics(timeout=WAIT_SECONDS_MAX).topics.get(topic)
+        unread = set(described.partitions) if described else set()
+        settings = self.connection.librdkafka(group_id="test", enable_auto_commit=False)
+        found = []
+        with Consumer(settings | TO_THE_END | {"isolation.level": "read_committed"}) as consumer:
+            consumer.assign([TopicPartition(topic, partition, 0) for partition in unread])
+            while unread:
+                message = consumer.poll(WAIT_SECONDS_MAX)
+                if message.error():
+                    assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
+                    unread.discard(message.partition())
+                else:
+                    found.append(message)
+        return found
+
+    def values(self, topic):
+        return [message.value().decode() for message in self.messages(topic)]
+
+    def has_open_transaction(self, topic):
+        partitions = self.admin.list_topics(timeout=WAIT_SECONDS_MAX).topics[topic].partitions
+        asked = {TopicPartition(topic, partition): OffsetSpec.latest() for partition in partitions}
+        written, stable = (
+            sum(end.result().offset for end in self.admin.list_offsets(asked, isolation_level=level).values())
+            for level in (IsolationLevel.READ_UNCOMMITTED, IsolationLevel.READ_COMMITTED)
+        )
+        return stable < written
+
+    def committed(self, group):
+        """The sum of a group's offsets."""
+        asked = self.admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])
+        return sum(partition.offset for partition in asked[group].result().topic_partitions)
+
+
+class Tool:
+    """A process that a test may end and start again. Its output goes to `log`."""
+
+    def __init__(self, command, log, **options):
+        self.log = log
+        self._command = command
+        self._options = options
+        self.start()
+
+    def start(self):
+        with self.log.open("ab") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            self.process = subprocess.Popen(self._command, start_new_session=True, **streams, **self._options)
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(WAIT_SECONDS_MAX)
+
+    def kill(self):
+        if self.process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+    def until(self, condition):
+        """Wait for a true result, and fail early if the tool ends."""
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while not (result := condition()):
+            assert self.process.poll() is None and time.monotonic() < deadline, self.tail()
+            time.sleep(0.5)
+        return result
+
+    def tail(self):
+        return f"{self.log}: {self.log.read_text(errors='replace')[-4000:]}"
+
+
+class Manual:
+    def __init__(self, broker, directory):
+        self.broker = broker
+        self.directory = directory
+        self.topics = Topics(broker.connection())
+        self.tools = []
+        self.replaced = {
+            "broker.example.com:9092": broker.connection().bootstrap,
+            "https://broker.example.com:9094": broker.admin_url(),
+            "/srv/kafka": str(directory),
+        }
+        self._admin = broker.connection().librdkafka_file(directory / "administrator.properties")
+        self._granted = set()
+        shutil.copy(broker.pki.ca, directory / "ca.crt")
+
+    def follow(self, user, *headings):
+        """Create the tool's user. Then run the commands of these sections, and write the files they name."""
+        created = self.rivven("user", "create", user, "--generate", "-o", "json")
+        self.replaced |= {"USER": user, "PASSWORD": json.loads(created)["password"]}
+        for heading in ("The login", *headings):
+            for language, text in self._blocks(heading):
+                if language == "sh":
+                    for line in text.splitlines():
+                        self._type(line)
+                elif named := re.match(r"# (?:add to )?(\S+)\n", text):
+                    with (self.directory / named[1]).open("a") as file:
+                        file.write(text)
+
+    def blocks(self, heading, language):
+        return [text for kind, text in self._blocks(heading) if kind == language]
+
+    def rivven(self, *arguments):
+        done = execute([RIVVEN, "--command-config", self._admin, *arguments])
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def start(self, name, command, **options):
+        self.tools.append(Tool(command, self.directory / f"{name}.log", **{"cwd": self.directory} | options))
+        return self.tools[-1]
+
+    def crash_in_a_transaction(self, tool, topic, feed):
+        """Kill the tool while it has uncommitted records in the topic. Then kill and restart the broker."""
+
+        def caught():
+            tool.process.send_signal(signal.SIGSTOP)
+            if self.topics.has_open_transaction(topic):
+                return True
+            tool.process.send_signal(signal.SIGCONT)
+            feed()
+            return False
+
+        tool.until(caught)
+        tool.kill()
+        self.broker.kill()
+        self.broker.start()
+
+    def end_tools(self):
+        for tool in self.tools:
+            tool.kill()
+
+    def unused_rights(self):
+        """What the page granted although, by the audit trail, the tool never used it. Ends the test."""
+        self.end_tools()
+        assert self.broker.stop() == 0
+        used = {
+            (event["resource"], event["action"])
+            for event in trail.events(self.broker)
+            if event["principal"] == f"user:{self.replaced['USER']}" and event["result"] == "allowed"
+        }
+        return {
+            (pattern, action)
+            for pattern, action in self._granted
+            if not any(fnmatchcase(resource, pattern) and done == action for resource, done in used)
+        }
+
+    def _blocks(self, heading):
+        examples = re.compile("|".join(map(re.escape, self.replaced)))
+        for language, text in blocks(PAGE, heading):
+            yield language, examples.sub(lambda found: self.replaced[found[0]], text)
+
+    def _type(self, line):
+        command, *arguments = shlex.split(line)
+        if command != "rivven":
+            subprocess.run(["sh", "-ec", line], cwd=self.directory, check=True)
+            return
+        self.rivven(*arguments)
+        for action in re.findall(r"--action (\S+)", line):
+            self._granted.add((arguments[arguments.index("--resource") + 1], AUDITED_AS.get(action, action)))
