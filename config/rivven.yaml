@@ -391,6 +391,26 @@ broker:
   # delete.topic.enable: true
   # The largest answer to one Fetch. Accepts: at least 1024.
   # fetch.max.bytes: 57671680
+  # The assignors that members of the new protocol may ask for. The first is the default. Accepts: any
+  # of uniform, range.
+  # group.consumer.assignors: uniform,range
+  # The time between the heartbeats of a member of the new protocol. Accepts: at least 1.
+  # group.consumer.heartbeat.interval.ms: 5000
+  # The greatest consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.consumer.max.heartbeat.interval.ms: 15000
+  # The greatest consumer.session.timeout.ms of a group. Accepts: at least 1.
+  # group.consumer.max.session.timeout.ms: 60000
+  # Members one group of the new protocol may have; Kafka has no bound here. Accepts: at least 1.
+  # group.consumer.max.size: 10000
+  # Whether a group with members may change to the new protocol (upgrade) and back (downgrade). Accepts:
+  # one of bidirectional, upgrade, downgrade, disabled.
+  # group.consumer.migration.policy: bidirectional
+  # The least consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.consumer.min.heartbeat.interval.ms: 5000
+  # The least consumer.session.timeout.ms of a group. Accepts: at least 1.
+  # group.consumer.min.session.timeout.ms: 45000
+  # A member of the new protocol is removed after this time without a heartbeat. Accepts: at least 1.
+  # group.consumer.session.timeout.ms: 45000
   # How long an empty group waits for more members before its first rebalance; 0 in the development
   # profile. Accepts: at least 0.
   # group.initial.rebalance.delay.ms: 3000

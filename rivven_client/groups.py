@@ -69,7 +69,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
     for error in listed.errors:
         raise ClientFailed(str(error))
     return sorted(
-        (GroupSummary(group.group_id, _name(group.state), _name(group.type)) for group in listed.valid),
+        (GroupSummary(group.group_id, _state(group), _name(group.type)) for group in listed.valid),
         key=lambda summary: summary.group,
     )
 
@@ -91,9 +91,7 @@ def describe_group(connection: Connection, group: str) -> GroupInfo:
     )
     coordinator = described.coordinator
     where = f"{coordinator.host}:{coordinator.port}" if coordinator is not None else ""
-    return GroupInfo(
-        group, _name(described.state), described.partition_assignor or "", where, members, offsets
-    )
+    return GroupInfo(group, _state(described), described.partition_assignor or "", where, members, offsets)
 
 
 def committed_offsets(connection: Connection, group: str) -> list[TopicPartition]:
@@ -181,6 +179,12 @@ def _with_ends(connection: Connection, parts: Sequence[TopicPartition]) -> tuple
         )
         for part in parts
     )
+
+
+def _state(group: Any) -> str:
+    """librdkafka has no names for Assigning and Reconciling, the two states of the new protocol."""
+    state = _name(group.state)
+    return "reconciling" if (state, _name(group.type)) == ("unknown", "consumer") else state
 
 
 def _name(value: Any) -> str:

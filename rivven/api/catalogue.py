@@ -16,6 +16,7 @@ from rivven.api import (
     authentication,
     cluster_admin,
     configs,
+    consumer_groups,
     credentials,
     delegation_tokens,
     fetch,
@@ -49,6 +50,7 @@ class HandlerSet(Struct, frozen=True):
     find_coordinator: groups.FindCoordinatorHandler
     group_admin: groups.GroupAdminHandlers
     groups: groups.GroupHandlers  # This field hides the module, so it must be its last use.
+    consumer_groups: consumer_groups.ConsumerGroupHandlers
     group_offsets: group_offsets.GroupOffsetHandlers
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers
@@ -147,6 +149,8 @@ def _group_rows(h: HandlerSet) -> list[Row]:
         Row(ApiKey.SYNC_GROUP, groups.SYNC_GROUP_RULES, h.groups.sync_group),
         Row(ApiKey.HEARTBEAT, groups.HEARTBEAT_RULES, h.groups.heartbeat),
         Row(ApiKey.LEAVE_GROUP, groups.LEAVE_GROUP_RULES, h.groups.leave_group),
+        Row(ApiKey.CONSUMER_GROUP_HEARTBEAT, consumer_groups.HEARTBEAT_RULES, h.consumer_groups.heartbeat),
+        Row(ApiKey.CONSUMER_GROUP_DESCRIBE, consumer_groups.DESCRIBE_RULES, h.consumer_groups.describe),
         Row(ApiKey.DESCRIBE_GROUPS, groups.DESCRIBE_GROUPS_RULES, h.group_admin.describe_groups),
         Row(
             ApiKey.LIST_GROUPS,
@@ -160,7 +164,12 @@ def _group_rows(h: HandlerSet) -> list[Row]:
             h.group_admin.delete_groups,
             audited=audited.DELETE_GROUPS,
         ),
-        Row(ApiKey.OFFSET_COMMIT, group_offsets.OFFSET_COMMIT_RULES, h.group_offsets.offset_commit),
+        Row(
+            ApiKey.OFFSET_COMMIT,
+            group_offsets.OFFSET_COMMIT_RULES,
+            h.group_offsets.offset_commit,
+            topic_name=h.topic_name,
+        ),
         Row(
             ApiKey.OFFSET_FETCH,
             group_offsets.OFFSET_FETCH_RULES,

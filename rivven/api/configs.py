@@ -1,6 +1,6 @@
 """DescribeConfigs (32), AlterConfigs (33), IncrementalAlterConfigs (44), ListConfigResources (74).
 
-One request may name topics and brokers, so every resource is authorised here by its own type.
+One request may name topics, groups and brokers, so every resource is authorised here by its own type.
 """
 
 from __future__ import annotations
@@ -29,8 +29,10 @@ from rivven.cluster.metadata.config_entries import (
     ConfigEntry,
     broker_entries,
     cluster_entries,
+    group_entries,
     topic_entries,
 )
+from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.metadata.topics import Topic
@@ -189,6 +191,11 @@ class ConfigHandlers:
                 entries = broker_entries(self._layers_with_factor(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
             raise InvalidRequest(f"the broker is {self._metadata.node_id}, or empty for all")
+        if kind == ConfigResource.GROUP:
+            if not name:
+                raise InvalidRequest("the name of the group is empty")
+            own = self._metadata.image.of(GroupConfigs).by_group.get(name, {})
+            return group_entries(own, self._layers(), wanted)
         raise InvalidRequest("this broker has no settings of that kind of resource")
 
     async def list_config_resources(self, context: RequestContext, request: Any) -> Any:
@@ -202,6 +209,8 @@ class ConfigHandlers:
                 return _list_failed(request, context.api_version, ErrorCode.UNSUPPORTED_VERSION)
             if kind == ConfigResource.TOPIC:
                 names = list(self._metadata.image.topics)
+            elif kind == ConfigResource.GROUP:
+                names = list(self._metadata.image.of(GroupConfigs).by_group)
             else:
                 brokers = sorted(self._metadata.image.nodes.alive | {self._metadata.node_id})
                 names = list(map(str, brokers)) if kind == ConfigResource.BROKER else []
@@ -281,6 +290,8 @@ class ConfigHandlers:
             if topic is not None and not validate_only and self._replicas.partitions_of(name):
                 # The logs use the change before the client is answered.
                 await wait_for_partitions(self._replicas, topic)
+        elif kind == ConfigResource.GROUP:
+            await self._metadata.submit(AlterGroupConfigs(name, changes, replace, validate_only))
         elif kind == ConfigResource.BROKER:
             await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
         else:

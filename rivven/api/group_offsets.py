@@ -37,6 +37,9 @@ NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-
 OFFSETS_AT_ONCE = 500
 """Offsets committed or removed by one command. Each is a record to write, which blocks the event loop."""
 
+IDS_FROM = 10
+"""From this version on, OffsetCommit and OffsetFetch name topics by id."""
+
 _RETRIED_AS = {
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS: ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
     ErrorCode.COORDINATOR_NOT_AVAILABLE: ErrorCode.NOT_COORDINATOR,
@@ -59,7 +62,7 @@ def _deny_commit(response: Any, item: Any, _version: int, code: ErrorCode) -> No
     entries = [
         _Committed(partition_index=asked.partition_index, error_code=code) for asked in item.partitions
     ]
-    response.topics.append(_CommittedTopic(name=item.name, partitions=entries))
+    response.topics.append(_CommittedTopic(name=item.name, topic_id=item.topic_id, partitions=entries))
 
 
 def _delete_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
@@ -100,7 +103,7 @@ OFFSET_DELETE_RULES: tuple[Rule, ...] = (
 
 
 class GroupOffsetHandlers:
-    """Handles OffsetCommit 2-9, OffsetFetch 1-9 and OffsetDelete 0.
+    """Handles OffsetCommit 2-10, OffsetFetch 1-10 and OffsetDelete 0.
 
     `partition_count(topic)` is 0 for a topic that does not exist.
     """
@@ -111,9 +114,16 @@ class GroupOffsetHandlers:
 
     async def offset_commit(self, context: RequestContext, request: Any) -> Any:
         commit = partial(self._commit, context, request)
-        return m.OffsetCommitResponse(
-            topics=await self.commit_each(request, commit, _Committed, _CommittedTopic)
-        )
+        topics = await self.commit_each(request, commit, _Committed, _CommittedTopic)
+        if context.api_version >= IDS_FROM:
+            known, turn = self._coordinator.image().topics_by_id, this_turn()
+            for asked, answer in zip(request.topics, topics, strict=True):
+                answer.topic_id = asked.topic_id
+                for entry in () if asked.topic_id in known else answer.partitions:
+                    entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
+                if turn.over():
+                    await turn.next()
+        return m.OffsetCommitResponse(topics=topics)
 
     async def commit_each(
         self,
@@ -188,6 +198,9 @@ class GroupOffsetHandlers:
         response = m.OffsetFetchResponse()
         for group in request.groups:
             table, code = self._table(context, group.group_id, request.require_stable)
+            as_member = code is ErrorCode.NONE and (group.member_id or group.member_epoch >= 0)
+            if as_member and (consumers := self._coordinator.consumer_group(group.group_id)):
+                code = consumers.check_fetch(group.member_id, group.member_epoch)
             entry = _GroupAnswer(group_id=group.group_id, error_code=code)
             if code is ErrorCode.NONE:
                 entry.topics = await self._fetch(
@@ -206,8 +219,8 @@ class GroupOffsetHandlers:
         except RivvenError as error:
             return {}, error.code
 
-    @staticmethod
     async def _fetch(
+        self,
         context: RequestContext,
         table: OffsetTable,
         topics: list[Any] | None,
@@ -215,28 +228,36 @@ class GroupOffsetHandlers:
         topic_type: Any,
     ) -> list[Any]:
         turn = this_turn()
-        asked: list[tuple[str, list[int]]]
+        view = self._coordinator.image().view() if context.api_version >= IDS_FROM else None
+        asked: list[tuple[str, list[int]]] = []
         if topics is None:
             asked = [(name, sorted(partitions)) for name, partitions in sorted(table.items())]
-        else:
+        elif view is None:
             asked = [(topic.name, topic.partition_indexes) for topic in topics]
+        else:
+            async for some in turn.slices(topics):
+                for topic in some:
+                    found = view.topics_by_id.get(topic.topic_id)
+                    asked.append((found.name if found else "", topic.partition_indexes))
         visible = await visible_names(
             context.access, Operation.DESCRIBE, ResourceType.TOPIC, dict.fromkeys(name for name, _ in asked)
         )
         answers = []
-        for name, indexes in asked:
-            if name in visible:
+        for position, (name, indexes) in enumerate(asked):
+            if name in visible and (view is None or name in view.topics):
                 known, code = table.get(name, {}), ErrorCode.NONE
             elif topics is None:
                 continue
             else:
-                known, code = {}, ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                known, code = {}, ErrorCode.UNKNOWN_TOPIC_ID if view else ErrorCode.TOPIC_AUTHORIZATION_FAILED
             entries = []
             for index in indexes:
                 entries.append(_offset(entry_type, index, known.get(index, NO_OFFSET), code))
                 if turn.over():
                     await turn.next()
             answers.append(topic_type(name=name, partitions=entries))
+            if view is not None:
+                answers[-1].topic_id = (topics[position] if topics else view.topics[name]).topic_id
         return answers
 
     async def offset_delete(self, context: RequestContext, request: Any) -> Any:

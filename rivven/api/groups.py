@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven.api.context import RequestContext
+from rivven.api.group_members import Members
 from rivven.api.listing import visible_names
 from rivven.api.rules import Filter, Require, Rule, Split
 from rivven.api.topology import Topology
@@ -59,10 +60,7 @@ PROTOCOLS_MAX = 1_000
 MEMBERS_MAX = 10_000
 """Members one request may name: more than any group has."""
 
-GROUP_TYPE = "Classic"
-"""The only type of group there is here (ListGroups v5)."""
-
-_NOT_FOUND_TEXT = "the group does not exist"
+_NOT_FOUND_TEXT = "the group does not exist, or is not classic"
 
 
 # -- who may ------------------------------------------------------------------------------------------------
@@ -124,7 +122,7 @@ DELETE_GROUPS_RULES: tuple[Rule, ...] = (Split(Operation.DELETE, ResourceType.GR
 
 
 class FindCoordinatorHandler:
-    """Handles FindCoordinator 0-5. A key's coordinator leads its partition of an internal topic."""
+    """Handles FindCoordinator 0-6. A key's coordinator leads its partition of an internal topic."""
 
     def __init__(self, topology: Topology, transactions: Transactions) -> None:
         self._transactions = transactions
@@ -176,6 +174,7 @@ class GroupHandlers:
         self, coordinator: GroupCoordinator, fresh_id: Callable[[], str] = lambda: str(uuid.uuid4())
     ) -> None:
         self._coordinator = coordinator
+        self._members = Members(coordinator)
         self._fresh_id = fresh_id
 
     async def join_group(self, context: RequestContext, request: Any) -> Any:
@@ -199,7 +198,7 @@ class GroupHandlers:
         )
         _log_reason("joins", request.group_id, request.member_id, request.reason)
         try:
-            reply = await self._coordinator.submit(command)
+            reply = await self._members.ask(context, command)
         except RivvenError as error:
             return _join_failed(request, version, error.code)
         return _join_response(reply, version)
@@ -220,7 +219,7 @@ class GroupHandlers:
             assignments=tuple((entry.member_id, entry.assignment) for entry in request.assignments),
         )
         try:
-            reply: SyncReply = await self._coordinator.submit(command)
+            reply: SyncReply = await self._members.ask(context, command)
         except RivvenError as error:
             return m.SyncGroupResponse(error_code=_for_member(error.code))
         return m.SyncGroupResponse(
@@ -230,12 +229,12 @@ class GroupHandlers:
             assignment=reply.assignment,
         )
 
-    async def heartbeat(self, _context: RequestContext, request: Any) -> Any:
+    async def heartbeat(self, context: RequestContext, request: Any) -> Any:
         command = Heartbeat(
             request.group_id, request.generation_id, request.member_id, request.group_instance_id
         )
         try:
-            return m.HeartbeatResponse(error_code=await self._coordinator.submit(command))
+            return m.HeartbeatResponse(error_code=await self._members.ask(context, command))
         except RivvenError as error:
             return m.HeartbeatResponse(error_code=_for_member(error.code))
 
@@ -271,7 +270,7 @@ def _for_member(code: ErrorCode) -> ErrorCode:
 
 
 class GroupAdminHandlers:
-    """Handles DescribeGroups 0-6, ListGroups 0-5 and DeleteGroups 0-2."""
+    """Handles DescribeGroups 0-6, ListGroups 0-5 and DeleteGroups 0-3."""
 
     def __init__(self, coordinator: GroupCoordinator) -> None:
         self._coordinator = coordinator
@@ -328,8 +327,8 @@ class GroupAdminHandlers:
             return m.ListGroupsResponse(error_code=error.code)
         states = await _lower_set(request.states_filter)
         types = await _lower_set(request.types_filter)
-        if types and GROUP_TYPE.lower() not in types:
-            groups = []
+        if types:
+            groups = [group for group in groups if group.group_type.lower() in types]
         if states:
             groups = [group for group in groups if group.state.lower() in states]
         if not sees_all:
@@ -344,7 +343,7 @@ class GroupAdminHandlers:
                     group_id=group.group_id,
                     protocol_type=group.protocol_type,
                     group_state=group.state,
-                    group_type=GROUP_TYPE,
+                    group_type=group.group_type,
                 )
                 for group in some
             ]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
-from rivven.cluster.metadata.nodes import LEVELS, TRANSACTIONS_LEVEL, UpgradeCluster
+from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, LEVELS, TRANSACTIONS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -127,6 +127,8 @@ def _fixed_features(level: int) -> dict[str, int]:
     features = {METADATA_FEATURE: METADATA_VERSION}
     if not level or level >= TRANSACTIONS_LEVEL:
         features[TRANSACTION_FEATURE] = TRANSACTION_VERSION
+    if not level or level >= CONSUMER_GROUPS_LEVEL:
+        features["group.version"] = 1
     return features
 
 

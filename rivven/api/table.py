@@ -44,6 +44,8 @@ UNAUDITED = frozenset(
         ApiKey.LEAVE_GROUP,
         ApiKey.DESCRIBE_GROUPS,
         ApiKey.LIST_GROUPS,
+        ApiKey.CONSUMER_GROUP_HEARTBEAT,
+        ApiKey.CONSUMER_GROUP_DESCRIBE,
         ApiKey.OFFSET_COMMIT,
         ApiKey.OFFSET_FETCH,
         ApiKey.DESCRIBE_TOPIC_PARTITIONS,

@@ -34,6 +34,7 @@ async def open_groups(
         clock,
         tasks,
         lambda name: name in metadata.image.topics,
+        lambda: metadata.image,
     )
     groups.start()
     if topic.rows:

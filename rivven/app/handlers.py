@@ -12,6 +12,7 @@ from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.catalogue import HandlerSet
 from rivven.api.cluster_admin import ClusterHandlers, DiskView
 from rivven.api.configs import ConfigHandlers
+from rivven.api.consumer_groups import ConsumerGroupHandlers
 from rivven.api.credentials import CredentialHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
@@ -98,6 +99,7 @@ def build_handlers(
         ),
         find_coordinator=FindCoordinatorHandler(topology, transactions),
         groups=GroupHandlers(groups),
+        consumer_groups=ConsumerGroupHandlers(groups),
         group_admin=GroupAdminHandlers(groups),
         group_offsets=group_offsets,
         topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption),

@@ -96,6 +96,31 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Consumer groups": (
         L("members of a group", "group.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
+        L("members with the new protocol", "group.consumer.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
+        L(
+            "waiting joins and other requests, per partition of `__consumer_offsets`",
+            "machine.runner:WAITING_MAX",
+            "`COORDINATOR_NOT_AVAILABLE` (15)",
+        ),
+        L("topics named in a heartbeat", "api.consumer_groups:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
+        L(
+            "a pattern",
+            "api.listing:PATTERN_CHARACTERS_MAX",
+            "`INVALID_REGULAR_EXPRESSION` (128)",
+            "characters",
+        ),
+        L(
+            "instructions of a compiled pattern",
+            "api.listing:PATTERN_STEPS_MAX",
+            "`INVALID_REGULAR_EXPRESSION` (128)",
+        ),
+        L("groups with settings", "cluster.metadata.group_configs:GROUPS_MAX", "`POLICY_VIOLATION` (44)"),
+        L(
+            "name of such a group",
+            "cluster.metadata.group_configs:NAME_CHARACTERS_MAX",
+            "`INVALID_REQUEST` (42)",
+            "characters",
+        ),
         L("name of a group", "groups.settings:NAME_BYTES_MAX", "`INVALID_GROUP_ID` (24)", "bytes"),
         L("assignors of a member", "api.groups:PROTOCOLS_MAX", "`INVALID_REQUEST` (42)"),
         L("members named in one request", "api.groups:MEMBERS_MAX", "`INVALID_REQUEST` (42)"),

@@ -285,6 +285,9 @@ class Config(Strict):
 
 
 _ORDERED = (
+    ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
+    ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
+    ("group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms"),
     ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
     ("sasl.server.max.receive.size", "socket.request.max.bytes"),
     ("message.max.bytes", "socket.request.max.bytes"),  # a batch travels in one request

@@ -7,7 +7,9 @@ exception.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -91,6 +93,81 @@ class LeaveGroup(Struct, frozen=True):
     members: tuple[tuple[str, str | None], ...]
 
 
+Partitions = Mapping[UUID, frozenset[int]]
+"""Topic id -> partitions."""
+
+
+class ConsumerHeartbeat(Struct, frozen=True):
+    """The request of a member of the new protocol (KIP-848). A field with its default has not changed."""
+
+    group_id: str
+    member_id: str
+    epoch: int
+    client_id: str
+    client_host: str
+    instance_id: str | None = None
+    rack_id: str | None = None
+    rebalance_timeout_ms: int = -1
+    names: frozenset[str] | None = None
+    pattern: str | None = None
+    assignor: str | None = None
+    owned: Partitions | None = None
+
+
+class HeartbeatReply(Struct, frozen=True):
+    epoch: int
+    interval_ms: int = 0
+    assignment: dict[UUID, list[int]] | None = None
+
+
+class Subscription(NamedTuple):
+    names: frozenset[str] = frozenset()
+    pattern: str = ""
+
+
+class Resolved(Struct, frozen=True):
+    """The topics of a subscription that its member may describe."""
+
+    rights: object
+    subscription: Subscription
+    topics: frozenset[str]
+
+    def same_topics(self, other: Resolved | None) -> bool:
+        return other is not None and (other.topics is self.topics or other.topics == self.topics)
+
+
+class MemberRequest(Struct, frozen=True):
+    """A JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat for a group of either type.
+
+    The machine leaves long work to the caller, who then asks again. It replies with a `Subscription` to have
+    it resolved, and with `Unassigned` to have the targets computed.
+    """
+
+    command: Any
+    rights: object
+    """Differs whenever the caller, its rights or the topics may have changed."""
+    resolved: Resolved | None = None
+    assigned: bool = False
+
+
+class Refused(Struct, frozen=True):
+    """A group of type `consumer` may answer any `MemberRequest` with this."""
+
+    message: str
+    error: ErrorCode
+
+
+class Unassigned(Struct, frozen=True):
+    command: Any
+    """What to ask afterwards."""
+
+
+class PlanTargets(Struct, frozen=True):
+    """Answered with a `consumer.planning.Plan`, or with None if the targets are up to date."""
+
+    group_id: str
+
+
 class OffsetToCommit(NamedTuple):
     topic: str
     partition: int
@@ -159,6 +236,7 @@ class GroupListing(NamedTuple):
     group_id: str
     protocol_type: str
     state: GroupState
+    group_type: str = "Classic"
 
 
 class ExpireOffsets(Struct, frozen=True):

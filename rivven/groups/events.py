@@ -6,7 +6,8 @@ event per key is all that compaction must keep. Volatile events never reach a jo
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from enum import IntEnum
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -54,7 +55,35 @@ class OffsetStaged(Struct, frozen=True):
     offset: OffsetStored
 
 
-DurableEvent = GroupStored | GroupRemoved | OffsetStored | OffsetRemoved | OffsetStaged | TransactionEnded
+class Key(IntEnum):
+    """The records of a group of type `consumer`, by the number that their keys begin with."""
+
+    EPOCH = 3
+    MEMBER = 5
+    TARGET_EPOCH = 6
+    TARGET = 7
+    ASSIGNMENT = 8
+
+
+class ConsumerStored(Struct, frozen=True):
+    """Durable: one such record has a new value, or is gone if that is None."""
+
+    group_id: str
+    key: Key
+    member_id: str
+    """Empty for the two epochs."""
+    value: Any
+
+
+DurableEvent = (
+    ConsumerStored
+    | GroupStored
+    | GroupRemoved
+    | OffsetStored
+    | OffsetRemoved
+    | OffsetStaged
+    | TransactionEnded
+)
 
 
 class GroupMoved(Struct, frozen=True):

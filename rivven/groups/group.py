@@ -22,6 +22,8 @@ class GroupState(StrEnum):
     EMPTY = "Empty"
     PREPARING = "PreparingRebalance"
     COMPLETING = "CompletingRebalance"
+    ASSIGNING = "Assigning"
+    RECONCILING = "Reconciling"
     STABLE = "Stable"
     DEAD = "Dead"
 
@@ -191,6 +193,10 @@ class Group:
             self.leader = next(iter(self.members), None)
         return member
 
+    def elect(self, now_ms: int) -> None:
+        """Begin the first rebalance of a group that was of type `consumer`, and so has no leader."""
+        self.state, self.join_deadline = GroupState.PREPARING, now_ms + self.rebalance_timeout_ms()
+
     def _discount(self, member: Member) -> None:
         for name in {name for name, _ in member.protocols}:
             self.supporters[name] -= 1
@@ -213,7 +219,7 @@ class Group:
 
 
 def restored(stored: GroupStored, now_ms: int) -> Group:
-    """The group after a restart. It is Stable or Empty, and every member begins a full session."""
+    """The group after a restart. Every member begins a full session."""
     group = Group(
         group_id=stored.group_id,
         state=GroupState.STABLE if stored.members else GroupState.EMPTY,
@@ -226,6 +232,8 @@ def restored(stored: GroupStored, now_ms: int) -> Group:
     for member in _from_stored(stored.members, stored.protocol):
         group.put(member)
         group.deadlines[member.member_id] = now_ms + member.session_timeout_ms
+    if stored.members and stored.leader is None:
+        group.elect(now_ms)
     return group
 
 

@@ -6,18 +6,22 @@ Pure (see `machine.state_machine`). Two layers that never mix:
 * volatile: `_groups`, groups as they live now, with waiting tickets and deadlines. A group without an entry
   is read from the durable layer: nobody waits, and every member has a full session before it.
 
-Decisions about one group are taken in a `Transition` on a copy; `apply` puts the copy in place.
+Decisions about one group are taken in a `Transition` on a copy; `apply` puts the copy in place. Groups of
+type `consumer` are kept and decided by `consumer/groups`; a name belongs to one type at a time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
-from rivven.errors import ErrorCode
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import joining, membership, offsets, stored_records
 from rivven.groups.commands import (
     CommitOffsets,
+    ConsumerHeartbeat,
     DeleteGroup,
     DeleteOffsets,
     DescribeGroup,
@@ -31,7 +35,9 @@ from rivven.groups.commands import (
     LeaveGroup,
     ListGroups,
     MemberDescription,
+    MemberRequest,
     OffsetTable,
+    Refused,
     SyncGroup,
     SyncReply,
 )
@@ -56,6 +62,10 @@ from rivven.machine.state_machine import JournalRecord, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.shards.transactional import TransactionEnded
 
+if TYPE_CHECKING:
+    from rivven.groups.consumer.group import ConsumerGroup
+    from rivven.groups.consumer.groups import ConsumerGroups
+
 GROUPS_PER_WAKE = 64
 """Groups whose deadlines are handled in one turn of the event loop; the next wake, a millisecond later,
 goes on. A thousand groups losing their sessions at once must not stall everybody else."""
@@ -69,13 +79,21 @@ _NO_OFFSETS: OffsetTable = {}
 class GroupMachine:
     """`decide` never changes the state, and `apply` only changes the state."""
 
-    def __init__(self, settings: GroupSettings) -> None:
+    def __init__(self, settings: GroupSettings, image: Callable[[], MetadataImage] = MetadataImage) -> None:
+        self._image = image
         self._settings = settings
         self.stored: dict[str, GroupStored] = {}
         self.offsets: dict[str, OffsetTable] = {}
         self.pending = PendingOffsets()
         self._groups: dict[str, Group] = {}
-        self._timers = Timers()
+        self._timers = Timers[str]()
+        self.consumer_groups: dict[str, ConsumerGroup] = {}
+
+    @cached_property
+    def _consumers(self) -> ConsumerGroups:
+        from rivven.groups.consumer.groups import ConsumerGroups
+
+        return ConsumerGroups(self.consumer_groups, self._settings, self._image)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -85,13 +103,17 @@ class GroupMachine:
 
     def group_ids(self) -> Iterable[str]:
         """Every group there is, each once, in no useful order."""
-        return dict.fromkeys((*self.stored, *self.offsets, *self.pending.by_group, *self._groups))
+        return dict.fromkeys(
+            (*self.stored, *self.offsets, *self.pending.by_group, *self._groups, *self.consumer_groups)
+        )
 
     def group(self, group_id: str, now_ms: int) -> Group | None:
-        """The group as it stands; the caller must not change it. None when there is none."""
+        """The classic group as it stands; the caller must not change it. None when there is none."""
         group = self._groups.get(group_id)
         if group is not None:
             return group
+        if group_id in self.consumer_groups:
+            return None
         stored = self.stored.get(group_id)
         if stored is not None:
             return restored(stored, now_ms)
@@ -100,7 +122,9 @@ class GroupMachine:
     # -- the machine's protocol ------------------------------------------------------------------------------
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
-        return _DECISIONS[type(command)](self, command, ticket, now_ms)
+        if decision := _DECISIONS.get(type(command)):
+            return decision(self, command, ticket, now_ms)
+        return self._consumers.decide(command, ticket, now_ms)
 
     def apply(self, event: DurableEvent | VolatileEvent) -> None:
         match event:
@@ -136,9 +160,13 @@ class GroupMachine:
                 for offset in self.pending.end(producer.id, marker.commit):
                     table = self.offsets.setdefault(offset.group_id, {})
                     table.setdefault(offset.topic, {})[offset.partition] = offset.committed
+            case _:
+                self._consumers.apply(event)
 
     def snapshot(self) -> Iterator[DurableEvent]:
         yield from self.stored.values()
+        for group in self.consumer_groups.values():
+            yield from group.events()
         for group_id, topics in self.offsets.items():
             for topic, partitions in topics.items():
                 for partition, committed in partitions.items():
@@ -167,6 +195,15 @@ class GroupMachine:
 
     # -- members ---------------------------------------------------------------------------------------------
 
+    def _request(self, request: MemberRequest, ticket: int | None, now_ms: int) -> Outcome:
+        command = request.command
+        if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
+            try:
+                return self._consumers.request(request, self.group(command.group_id, now_ms), ticket, now_ms)
+            except RivvenError as error:
+                return _answer(ticket, Refused(error.message, error.code))
+        return self.decide(command, ticket, now_ms)
+
     def _join(self, command: JoinGroup, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
         error = joining.check(command, group, self._settings)
@@ -194,6 +231,8 @@ class GroupMachine:
         return _answer(ticket, error, volatile=renewed)
 
     def _leave(self, command: LeaveGroup, ticket: int | None, now_ms: int) -> Outcome:
+        if command.group_id in self.consumer_groups:
+            return self._consumers.decide(command, ticket, now_ms)
         group = self.group(command.group_id, now_ms)
         if group is None:
             return _answer(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
@@ -203,10 +242,9 @@ class GroupMachine:
 
     def _wake(self, _command: Wake, _ticket: int | None, now_ms: int) -> Outcome:
         due, again = self._timers.due(now_ms, GROUPS_PER_WAKE)
-        events: list[DurableEvent] = []
-        volatile: list[VolatileEvent] = []
-        replies: list[tuple[int, Any]] = []
-        wakes = [] if again is None else [again]
+        others = self._consumers.wake(now_ms) if self.consumer_groups else Outcome()
+        events, volatile, replies = list(others.events), list(others.volatile), list(others.replies)
+        wakes = [at for at in (again, others.wake_at) if at is not None]
         for group_id in due:
             group = self.group(group_id, now_ms)
             assert group is not None, "a timer outlived its group"
@@ -226,7 +264,10 @@ class GroupMachine:
 
     def _commit(self, command: CommitOffsets, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
-        error = offsets.check_commit(command, group)
+        if command.group_id in self.consumer_groups:
+            error = self._consumers.check_commit(command)
+        else:
+            error = offsets.check_commit(command, group)
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
         expire_ms = min(now_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
@@ -253,10 +294,12 @@ class GroupMachine:
         group = self.group(command.group_id, now_ms)
         if not command.group_id:
             return _answer(ticket, ErrorCode.INVALID_GROUP_ID)
-        if group is None:
-            return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         in_use: frozenset[str] | None = frozenset()
-        if group.state is not GroupState.EMPTY:
+        if command.group_id in self.consumer_groups:
+            in_use = self.consumer_groups[command.group_id].subscribed_topics()
+        elif group is None:
+            return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
+        elif group.state is not GroupState.EMPTY:
             if group.protocol_type != offsets.CONSUMER:
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
             in_use = offsets.subscribed_topics(group)
@@ -275,19 +318,22 @@ class GroupMachine:
         events: list[DurableEvent] = []
         count = 0
         for group_id in command.group_ids:
-            group = self.group(group_id, now_ms)
-            if group is None:
-                continue
             table = self.offsets_of(group_id)
+            if consumers := self.consumer_groups.get(group_id):
+                idle = not consumers.members
+                since = consumers.target.since_ms if idle else None
+                expired = offsets.unused(table, consumers.subscribed_topics(), since, self._settings, now_ms)
+            elif group := self.group(group_id, now_ms):
+                idle, expired = group.idle, offsets.expired(group, table, self._settings, now_ms)
+            else:
+                continue
             pending = self.pending.partitions(group_id)
-            gone = [
-                key for key in offsets.expired(group, table, self._settings, now_ms) if key not in pending
-            ]
+            gone = [key for key in expired if key not in pending]
             events += [OffsetRemoved(group_id, topic, partition) for topic, partition in gone]
             count += len(gone)
             nothing_left = not pending and len(gone) == sum(map(len, table.values()))
-            if nothing_left and group.idle and group_id in self.stored:
-                events.append(GroupRemoved(group_id))
+            if nothing_left and idle:
+                events += self._tombstones(group_id)
         return _answer(ticket, count, events=tuple(events))
 
     def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now_ms: int) -> Outcome:
@@ -306,7 +352,7 @@ class GroupMachine:
 
     def _delete_group(self, command: DeleteGroup, ticket: int | None, now_ms: int) -> Outcome:
         group_id = command.group_id
-        group = self.group(group_id, now_ms)
+        group = self.consumer_groups.get(group_id) or self.group(group_id, now_ms)
         if group is None:
             return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY:
@@ -317,9 +363,13 @@ class GroupMachine:
             for partition in partitions
         ]
         events += [OffsetRemoved(group_id, *key) for key in self.pending.partitions(group_id)]
-        if group_id in self.stored:
-            events.append(GroupRemoved(group_id))
+        events += self._tombstones(group_id)
         return _answer(ticket, ErrorCode.NONE, events=tuple(events), volatile=(GroupRested(group_id),))
+
+    def _tombstones(self, group_id: str) -> Iterable[DurableEvent]:
+        if group_id in self.consumer_groups:
+            return self.consumer_groups[group_id].tombstones()
+        return [GroupRemoved(group_id)] if group_id in self.stored else []
 
     def _describe(self, command: DescribeGroup, ticket: int | None, now_ms: int) -> Outcome:
         group = self.group(command.group_id, now_ms)
@@ -329,7 +379,9 @@ class GroupMachine:
         listed = []
         for group_id in self.group_ids():
             group, stored = self._groups.get(group_id), self.stored.get(group_id)
-            if group is not None:
+            if consumers := self.consumer_groups.get(group_id):
+                listed.append(GroupListing(group_id, offsets.CONSUMER, consumers.state, "Consumer"))
+            elif group is not None:
                 listed.append(GroupListing(group_id, group.protocol_type or "", group.state))
             elif stored is not None:
                 state = GroupState.STABLE if stored.members else GroupState.EMPTY
@@ -340,6 +392,7 @@ class GroupMachine:
 
 
 _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] = {
+    MemberRequest: GroupMachine._request,
     JoinGroup: GroupMachine._join,
     SyncGroup: GroupMachine._sync,
     Heartbeat: GroupMachine._heartbeat,

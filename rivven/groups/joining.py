@@ -89,7 +89,7 @@ def _has_room(command: JoinGroup, group: Group, settings: GroupSettings) -> bool
 
 
 def _add(transition: Transition, command: JoinGroup, member_id: str, ticket: int | None) -> None:
-    transition.add(_member(command, member_id), command.protocol_type, ticket)
+    transition.add(member_of(command, member_id), command.protocol_type, ticket)
     rebalance.prepare_or_complete(transition)
 
 
@@ -158,7 +158,7 @@ def _updated(member: Member, command: JoinGroup) -> Member:
     )
 
 
-def _member(command: JoinGroup, member_id: str) -> Member:
+def member_of(command: JoinGroup, member_id: str) -> Member:
     return Member(
         member_id=member_id,
         instance_id=command.instance_id,

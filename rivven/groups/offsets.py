@@ -87,10 +87,17 @@ def expired(
         keep = subscribed
     else:
         return []
+    return unused(offsets, keep, since, settings, now_ms)
+
+
+def unused(
+    offsets: OffsetTable, keep: frozenset[str] | None, since: int | None, settings: GroupSettings, now_ms: int
+) -> list[tuple[str, int]]:
+    """The expired offsets outside the topics in `keep`. None keeps all topics."""
     return [
         (topic, partition)
         for topic, partitions in offsets.items()
-        if topic not in keep
+        if keep is not None and topic not in keep
         for partition, committed in partitions.items()
         if _is_expired(committed, since, settings.retention_ms, now_ms)
     ]

@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rivven.clock import Clock
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.core.tasks import Tasks
+from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     CommitOffsets,
@@ -25,6 +27,7 @@ from rivven.groups.commands import (
     GroupListing,
     ListGroups,
     OffsetTable,
+    PlanTargets,
 )
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
@@ -32,6 +35,9 @@ from rivven.machine.runner import Runner
 from rivven.shards.journal import PartitionStore
 from rivven.shards.service import Coordinator, Shard
 from rivven.shards.transactional import TransactionEnded
+
+if TYPE_CHECKING:
+    from rivven.groups.consumer.group import ConsumerGroup
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -42,6 +48,12 @@ FORGET_OFFSETS_PER_TURN = 500
 """Offsets removed by one command when topics are deleted: each is a record to write (about 5 µs)."""
 
 _Shard = Shard[GroupMachine]
+
+
+class _Planning(asyncio.Lock):
+    """Lets one request at a time compute a group's targets. Its rounds are numbered."""
+
+    begun = done = 0
 
 
 class GroupCoordinator(Coordinator[GroupMachine]):
@@ -60,9 +72,12 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         clock: Clock,
         tasks: Tasks,
         topic_exists: Callable[[str], bool],
+        image: Callable[[], MetadataImage] = MetadataImage,
     ) -> None:
-        super().__init__(count, open_store, lambda: GroupMachine(settings), clock, tasks)
-        self._settings = settings
+        super().__init__(count, open_store, lambda: GroupMachine(settings, image), clock, tasks)
+        self.image = image
+        self._planning: WeakValueDictionary[str, _Planning] = WeakValueDictionary()
+        self.settings = settings
         self._topic_exists = topic_exists
         self._deleted: WeakKeyDictionary[_Shard, set[str]] = WeakKeyDictionary()
         """Topics that were deleted while a shard loaded. Others may have their names by now."""
@@ -85,6 +100,27 @@ class GroupCoordinator(Coordinator[GroupMachine]):
     async def submit(self, command: Any) -> Any:
         """The reply of the machine of `command.group_id`. Raises RivvenError with 14, 15 or 16."""
         return await self.submit_to(self.shard_of(command.group_id), command)
+
+    async def assign(self, group_id: str) -> None:
+        """Bring a group's targets up to date, in the caller's time slices.
+
+        All callers that arrive during one round share the next, so nobody waits for more than two.
+        """
+        planning, turn = self._planning.setdefault(group_id, _Planning()), this_turn()
+        too_early = planning.begun
+        async with planning:
+            if planning.done > too_early:
+                return
+            planning.begun += 1
+            if plan := await self.submit(PlanTargets(group_id)):
+                turn.again()
+                for part in await turn.through(plan.steps()):
+                    await self.submit_to(self.shard_of(group_id), part)
+            planning.done = planning.begun
+
+    def consumer_group(self, group_id: str) -> ConsumerGroup | None:
+        """The durable state of a group of type `consumer`. Raises RivvenError with 14, 15 or 16."""
+        return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
 
     def committed_offsets(self, group_id: str, *, stable: bool = False) -> OffsetTable:
         """Durable offsets by topic and partition, empty for an unknown group; not to be changed.
@@ -122,7 +158,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     async def _expire_forever(self) -> None:
         while True:
-            await asyncio.sleep(self._settings.check_interval_ms / 1000)
+            await asyncio.sleep(self.settings.check_interval_ms / 1000)
             await self.expire()
 
     async def expire(self) -> int:

@@ -26,7 +26,7 @@ def name_fits(name: str | None) -> bool:
 
 
 class GroupSettings(Struct, frozen=True):
-    """Defaults are Kafka's, except `max_size` (see the broker settings table)."""
+    """Defaults are Kafka's, except the sizes (see the broker settings table)."""
 
     session_min_ms: int = 6_000
     session_max_ms: int = 1_800_000
@@ -35,6 +35,10 @@ class GroupSettings(Struct, frozen=True):
     offset_metadata_bytes_max: int = 4_096
     retention_ms: int = 7 * 24 * 60 * MS_PER_MINUTE
     check_interval_ms: int = 10 * MS_PER_MINUTE
+    consumer_max_size: int = 10_000
+    assignors: tuple[str, ...] = ("uniform", "range")
+    upgrades: bool = True
+    downgrades: bool = True
 
 
 def group_settings(broker: Mapping[str, Any]) -> GroupSettings:
@@ -47,4 +51,8 @@ def group_settings(broker: Mapping[str, Any]) -> GroupSettings:
         offset_metadata_bytes_max=broker["offset.metadata.max.bytes"],
         retention_ms=broker["offsets.retention.minutes"] * MS_PER_MINUTE,
         check_interval_ms=broker["offsets.retention.check.interval.ms"],
+        consumer_max_size=broker["group.consumer.max.size"],
+        assignors=broker["group.consumer.assignors"],
+        upgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "upgrade"),
+        downgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "downgrade"),
     )

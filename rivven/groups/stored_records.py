@@ -7,7 +7,7 @@ Pure. Key and value each start with an int16 version:
     group    key 2 group                       value 3 protocol, generation, leader, members
     removed  the same key                      null
 
-Other key versions belong to group types this broker does not have; they are left alone.
+Groups of type `consumer` have keys of their own (`consumer/stored_records`). Other keys are left alone.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ from typing import Any
 
 from rivven.groups.events import (
     CommittedOffset,
+    ConsumerStored,
     DurableEvent,
     GroupRemoved,
+    Key,
     OffsetRemoved,
     OffsetStaged,
     OffsetStored,
@@ -57,6 +59,10 @@ def encode(event: DurableEvent) -> JournalRecord:
             return TransactionalRecord.of(producer, *encode(offset))
         case TransactionEnded():
             return TransactionalRecord.of(event, None, None)
+        case ConsumerStored():
+            from rivven.groups.consumer import stored_records
+
+            return stored_records.encode(event)
 
 
 def decode(record: JournalRecord) -> DurableEvent | None:
@@ -88,6 +94,10 @@ def _decode(record: JournalRecord) -> DurableEvent | None:
         if record.value is None:
             return GroupRemoved(group_id)
         return _read_group(group_id, record.value)
+    if version in Key.__members__.values():
+        from rivven.groups.consumer import stored_records
+
+        return stored_records.decode(Key(version), record.key, record.value)
     return None
 
 

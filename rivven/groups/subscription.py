@@ -8,12 +8,19 @@ Pure. Read only to answer whether a group still uses a topic; the metadata itsel
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 
 _HEAD = struct.Struct(">hi")
 _LENGTH = struct.Struct(">h")
 
 SMALLEST_TOPIC_BYTES = 3
 """A length and one letter: bounds the count by the bytes that are there."""
+
+
+@lru_cache(maxsize=16)
+def interned(names: frozenset[str]) -> frozenset[str]:
+    """The members of a group mostly have the same topics, and so can share one set."""
+    return names
 
 
 def topics_of(metadata: bytes) -> frozenset[str] | None:

@@ -6,28 +6,31 @@ Pure data structure. `set` is the only mutator, so a machine can ask in `decide`
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
+from typing import Generic, TypeVar
+
+K = TypeVar("K", bound=str | tuple[str, ...])
 
 STALE_MIN = 64
 """The heap is rebuilt when its outdated entries exceed the number of timers by more than this."""
 
 
-class Timers:
+class Timers(Generic[K]):
     """One moment (ms) per key."""
 
     __slots__ = ("_at", "_heap")
 
     def __init__(self) -> None:
-        self._at: dict[str, int] = {}
-        self._heap: list[tuple[int, str]] = []
+        self._at: dict[K, int] = {}
+        self._heap: list[tuple[int, K]] = []
 
     def __len__(self) -> int:
         return len(self._at)
 
-    def get(self, key: str) -> int | None:
+    def get(self, key: K) -> int | None:
         """When this key is due, None if never."""
         return self._at.get(key)
 
-    def set(self, key: str, at: int | None) -> None:
+    def set(self, key: K, at: int | None) -> None:
         """Replace the moment of a key; None forgets it."""
         if self._at.get(key) == at:
             return
@@ -43,12 +46,12 @@ class Timers:
             self._heap = [(moment, key) for key, moment in self._at.items()]
             heapify(self._heap)
 
-    def due(self, now_ms: int, limit: int) -> tuple[list[str], int | None]:
+    def due(self, now_ms: int, limit: int) -> tuple[list[K], int | None]:
         """At most `limit` keys that are due, and when to ask again for the others (None: nothing else waits).
 
         The walk descends only below due entries of the heap, so its cost depends only on their number.
         """
-        heap, found = self._heap, dict[str, None]()
+        heap, found = self._heap, dict[K, None]()
         again: int | None = None
         open_nodes = [0] if heap else []
         while open_nodes:

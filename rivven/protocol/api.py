@@ -69,6 +69,8 @@ class ApiKey(IntEnum):
     UNREGISTER_BROKER = 64
     DESCRIBE_TRANSACTIONS = 65
     LIST_TRANSACTIONS = 66
+    CONSUMER_GROUP_HEARTBEAT = 68
+    CONSUMER_GROUP_DESCRIBE = 69
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
 
@@ -91,9 +93,9 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.FETCH: _api(4, 18, 12),
     ApiKey.LIST_OFFSETS: _api(1, 11, 6),
     ApiKey.METADATA: _api(0, 13, 9),
-    ApiKey.OFFSET_COMMIT: _api(2, 9, 8),
-    ApiKey.OFFSET_FETCH: _api(1, 9, 6),
-    ApiKey.FIND_COORDINATOR: _api(0, 5, 3),
+    ApiKey.OFFSET_COMMIT: _api(2, 10, 8),
+    ApiKey.OFFSET_FETCH: _api(1, 10, 6),
+    ApiKey.FIND_COORDINATOR: _api(0, 6, 3),
     ApiKey.JOIN_GROUP: _api(0, 9, 6),
     ApiKey.HEARTBEAT: _api(0, 4, 4),
     ApiKey.LEAVE_GROUP: _api(0, 5, 4),
@@ -125,7 +127,7 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.RENEW_DELEGATION_TOKEN: _api(1, 2, 2),
     ApiKey.EXPIRE_DELEGATION_TOKEN: _api(1, 2, 2),
     ApiKey.DESCRIBE_DELEGATION_TOKEN: _api(1, 3, 2),
-    ApiKey.DELETE_GROUPS: _api(0, 2, 2),
+    ApiKey.DELETE_GROUPS: _api(0, 3, 2),
     ApiKey.ELECT_LEADERS: _api(0, 2, 2),
     ApiKey.INCREMENTAL_ALTER_CONFIGS: _api(0, 1, 1),
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: _api(0, 1, 0),
@@ -142,6 +144,8 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.UNREGISTER_BROKER: _api(0, 0, 0),
     ApiKey.DESCRIBE_TRANSACTIONS: _api(0, 0, 0),
     ApiKey.LIST_TRANSACTIONS: _api(0, 1, 0),
+    ApiKey.CONSUMER_GROUP_HEARTBEAT: _api(0, 1, 0),
+    ApiKey.CONSUMER_GROUP_DESCRIBE: _api(0, 1, 0),
     ApiKey.LIST_CONFIG_RESOURCES: _api(0, 1, 0),
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _api(0, 0, 0),
 }

@@ -181,12 +181,12 @@ class _ParseCompiler:
         nested = self._layout.nested(field)
         assert nested is not None
         source = self._source
-        if field.tag is None and field.nullable_in(self._layout.version):
+        if field.nullable_in(self._layout.version):
             present = source.fresh("n")
             self._run.append(("b", present))
             self._flush()
             source.line(f"{target} = None")
-            with source.block(f"if {present} >= 0:"):
+            with source.block(f"if {present} >= {0 if field.tag is None else 1}:"):
                 value = self._struct(nested)
                 self._flush()
                 source.line(f"{target} = {value}")

@@ -163,7 +163,7 @@ def array(
 
 
 def struct(element: str, versions: str = "", *, nullable: str | None = None, tag: int | None = None) -> Any:
-    """One nested struct or None: null on the wire when nullable, not sent at all when tagged."""
+    """One nested struct or None: null on the wire when nullable, otherwise not sent when tagged."""
     return _field("struct", versions, None, nullable=nullable, tag=tag, element=element)
 
 

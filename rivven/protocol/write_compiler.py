@@ -186,9 +186,10 @@ class _WriteCompiler:
         self._flush()
         inner = source.fresh("o")
         source.line(f"{inner} = {value}")
-        if field.tag is None and nullable:
+        if nullable:
+            null = b"\xff" if field.tag is None else b"\x00"
             with source.block(f"if {inner} is None:"):
-                source.line(f"{self._out} += b'\\xff'")
+                source.line(f"{self._out} += {null!r}")
             with source.block("else:"):
                 source.line(f"{self._out} += b'\\x01'")
                 self._struct(nested, inner)
@@ -262,6 +263,8 @@ class _WriteCompiler:
         if field.kind == "uuid":
             return f"{value} != NULL_UUID"
         if field.kind == "struct":
+            if field.nullable_in(self._layout.version):
+                return "True"  # Kafka may read a missing tag as an empty struct, so null is sent too.
             # None means "not sent"; a struct that equals its own default is the same on the wire.
             nested = self._source.constant("Nested", self._layout.nested(field))
             return f"{value} is not None and {value} != {nested}()"

@@ -77,7 +77,7 @@ class TransactionMachine:
         self.by_id: dict[str, Transaction] = {}
         self.open: dict[str, Transaction] = {}
         """Those that are ongoing or ending."""
-        self._timers = Timers()
+        self._timers = Timers[str]()
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
         if isinstance(command, Wake):

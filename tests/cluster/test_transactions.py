@@ -9,6 +9,7 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from tests.cluster.served import coordinator, in_racks
 from tests.conformance.client import fresh
+from tests.conformance.member import Member, configure
 from tests.conformance.transactional import (
     Transactional,
     committed_values,
@@ -107,7 +108,9 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
                     for each in settled(client, 4, request).finalized_features
                 }
 
-            assert "transaction.version" not in features()
+            assert "transaction.version" not in features() and "group.version" not in features()
+            member = Member(client, "g", "t")
+            assert member.join() == configure(client, "g", session_timeout=50_000) == E.UNSUPPORTED_VERSION
             assert (
                 "cluster upgrade"
                 in settled(client, 3, m.FindCoordinatorRequest(key="x", key_type=1)).error_message
@@ -118,3 +121,4 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
             )
             assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
             assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
+            assert (features()["group.version"], member.join()) == (1, 0)

@@ -183,7 +183,9 @@ def _commit(_version: int, names: Names) -> Any:
     part = m.OffsetCommitRequest.OffsetCommitRequestPartition(
         partition_index=0, committed_offset=1, committed_metadata="note", committed_leader_epoch=0
     )
-    topic = m.OffsetCommitRequest.OffsetCommitRequestTopic(name=names.topic, partitions=[part])
+    topic = m.OffsetCommitRequest.OffsetCommitRequestTopic(
+        name=names.topic, topic_id=names.topic_id, partitions=[part]
+    )
     return m.OffsetCommitRequest(
         group_id=names.group,
         generation_id_or_member_epoch=names.generation,
@@ -194,7 +196,9 @@ def _commit(_version: int, names: Names) -> Any:
 
 def _fetch_offsets(version: int, names: Names) -> Any:
     if version >= 8:
-        topics = m.OffsetFetchRequest.OffsetFetchRequestTopics(name=names.topic, partition_indexes=[0])
+        topics = m.OffsetFetchRequest.OffsetFetchRequestTopics(
+            name=names.topic, topic_id=names.topic_id, partition_indexes=[0]
+        )
         group = m.OffsetFetchRequest.OffsetFetchRequestGroup(group_id=names.group, topics=[topics])
         return m.OffsetFetchRequest(groups=[group])
     topic = m.OffsetFetchRequest.OffsetFetchRequestTopic(name=names.topic, partition_indexes=[0])
@@ -205,7 +209,8 @@ def _check_fetch_offsets(answer: Any, version: int, names: Names) -> None:
     no_errors(answer, version, names)
     topics = answer.groups[0].topics if version >= 8 else answer.topics
     entry = topics[0].partitions[0]
-    assert (topics[0].name, entry.committed_offset, entry.metadata) == (names.topic, 1, "note")
+    assert topics[0].name == names.topic if version < 10 else topics[0].topic_id == names.topic_id
+    assert (entry.committed_offset, entry.metadata) == (1, "note")
     if version >= 5:
         assert entry.committed_leader_epoch == 0
 
@@ -269,6 +274,25 @@ def _heartbeat(_version: int, names: Names) -> Any:
     return m.HeartbeatRequest(group_id=names.group, generation_id=names.generation, member_id=names.member)
 
 
+def _consumer_join(version: int, names: Names) -> Any:
+    return m.ConsumerGroupHeartbeatRequest(
+        group_id=f"{names.group}-new",
+        member_id="m" if version else "",
+        rebalance_timeout_ms=60_000,
+        subscribed_topic_names=[names.topic],
+        topic_partitions=[],
+    )
+
+
+def _check_assigned(member: Any, _version: int, names: Names) -> None:
+    (topic,) = member.assignment.topic_partitions
+    assert member.member_id and (member.member_epoch, topic.topic_id, topic.partitions) == (
+        2,
+        names.topic_id,
+        [0],
+    )
+
+
 def _leave(_version: int, names: Names) -> Any:
     member = m.LeaveGroupRequest.MemberIdentity(member_id=names.member)
     return m.LeaveGroupRequest(group_id=names.group, member_id=names.member, members=[member])
@@ -320,6 +344,11 @@ CALLS: dict[ApiKey, CallCase] = {
         lambda version, names: m.DescribeGroupsRequest(groups=[names.group]), _check_describe_groups
     ),
     ApiKey.LIST_GROUPS: CallCase(lambda version, names: m.ListGroupsRequest(), _check_list_groups),
+    ApiKey.CONSUMER_GROUP_HEARTBEAT: CallCase(_consumer_join, _check_assigned),
+    ApiKey.CONSUMER_GROUP_DESCRIBE: CallCase(
+        lambda version, names: m.ConsumerGroupDescribeRequest(group_ids=[names.group]),
+        lambda answer, version, names: _check_assigned(answer.groups[0].members[0], version, names),
+    ),
     ApiKey.DELETE_GROUPS: CallCase(
         lambda version, names: m.DeleteGroupsRequest(groups_names=[names.group]), no_errors
     ),

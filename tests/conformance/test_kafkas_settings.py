@@ -81,7 +81,8 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
     assert [feature.name for feature in answer.supported_features] == [
         "metadata.version",
         "transaction.version",
+        "group.version",
     ]
-    feature, transactions = answer.finalized_features
-    assert transactions.max_version_level == 2
+    feature, transactions, groups = answer.finalized_features
+    assert (transactions.max_version_level, groups.max_version_level) == (2, 1)
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one

@@ -69,6 +69,10 @@ def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, versi
             required = admin.call(key, version, case.request(version, names))
             assert required.error_code == ErrorCode.MEMBER_ID_REQUIRED
             names = dataclasses.replace(names, member=required.member_id)
+    elif key is ApiKey.CONSUMER_GROUP_DESCRIBE:
+        join = CALLS[ApiKey.CONSUMER_GROUP_HEARTBEAT].request(1, names)
+        admin.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, join)
+        names = dataclasses.replace(names, group=join.group_id)
     elif "TXN" in key.name or "TRANSACTIONS" in key.name:
         producer = Transactional(admin, names.group)
         assert producer.init() == producer.send(names.topic, VALUE) == producer.add_offsets(names.group) == 0

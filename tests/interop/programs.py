@@ -172,6 +172,10 @@ class JavaPrograms:
     def kafka_version(self) -> str:
         return re.findall(r"kafka-clients-([\d.]+)\.jar", self._tools)[0]
 
+    def line_consumer(self) -> list[str]:
+        """The command of `LineConsumer.java`. It has no time limit, and ends on SIGTERM."""
+        return _java(self._client, "LineConsumer", self._client_archive.mapped())[2:]
+
     def line_producer(self) -> list[str]:
         """The command of `LineProducer.java`. It has no time limit, and ends with its input."""
         return _java(self._client, "LineProducer", self._client_archive.mapped())[2:]
@@ -210,7 +214,7 @@ def node_programs() -> tuple[NodePrograms | None, str]:
 
 
 JAVA_PROGRAM = "target/interop.jar"  # a class archive takes no directory of classes
-JAVA_SOURCES = ("InteropClient.java", "LineProducer.java", "OpaqueToken.java")
+JAVA_SOURCES = ("InteropClient.java", "LineConsumer.java", "LineProducer.java", "OpaqueToken.java")
 
 
 def java_programs() -> tuple[JavaPrograms | None, str]:

@@ -52,7 +52,7 @@ def altered_topic_configs(
     current: Mapping[str, str], command: AlterTopicConfigs, defaults: Mapping[str, str], *, internal: bool
 ) -> dict[str, str]:
     """A topic's own settings after the command."""
-    configs = _changed(KNOWN, "topic", current, command.changes, command.replace, defaults)
+    configs = changed_configs(KNOWN, "topic", current, command.changes, command.replace, defaults)
     if internal:
         for name in FIXED_OF_INTERNAL:
             if configs.get(name) != current.get(name):
@@ -82,7 +82,7 @@ def altered_broker_configs(
                 f"{change.name} must be the same for all copies: set it for the whole cluster"
             )
     defaults = {name: text for name, value in static.items() if (text := _text(name, value)) is not None}
-    configs = _changed(BROKER_SETTINGS, "broker", current, command.changes, command.replace, defaults)
+    configs = changed_configs(BROKER_SETTINGS, "broker", current, command.changes, command.replace, defaults)
     _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)
     return configs
 
@@ -108,7 +108,7 @@ def _check_topics_still_work(
                 raise InvalidConfig(f"a topic's own settings contradict it: {error.reason}") from None
 
 
-def _changed(
+def changed_configs(
     table: Mapping[str, Setting],
     noun: str,
     current: Mapping[str, str],

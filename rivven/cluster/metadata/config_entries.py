@@ -12,6 +12,7 @@ from itertools import dropwhile
 from msgspec import Struct
 
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import FIXED, KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
 from rivven.config.settings import Setting, SettingValue
@@ -25,6 +26,7 @@ class ConfigSource(IntEnum):
     DYNAMIC_DEFAULT_BROKER = 3
     STATIC_BROKER = 4
     DEFAULT = 5
+    DYNAMIC_GROUP = 8
 
 
 class Synonym(Struct, frozen=True):
@@ -104,6 +106,19 @@ def _topic_places(name: str, own: Mapping[str, str], layers: BrokerLayers) -> It
     places = (place for broker_name in names for place in layers.places(broker_name))
     # As Kafka: a coarser unit alone (log.retention.hours) is no synonym.
     yield from dropwhile(lambda place: place.name != names[0], places)
+
+
+def group_entries(
+    own: Mapping[str, str], layers: BrokerLayers, wanted: Collection[str] | None
+) -> list[ConfigEntry]:
+    """Settings of a group, all or the wanted ones, by name."""
+    entries = []
+    for name in _names(GROUP_SETTINGS, wanted):
+        places = tuple(layers.places(f"group.{name}"))
+        if name in own:
+            places = (Synonym(name, own[name], ConfigSource.DYNAMIC_GROUP), *places)
+        entries.append(ConfigEntry(GROUP_SETTINGS[name], places[0].value, places[0].source, False, places))
+    return entries
 
 
 def broker_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) -> list[ConfigEntry]:

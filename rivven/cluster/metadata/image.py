@@ -11,6 +11,7 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.family import Family, Image
+from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.key_orders import KeyOrders
@@ -43,6 +44,7 @@ FAMILIES: tuple[type[Family], ...] = (
     SharedSecrets,
     Holders,
     KeyOrders,
+    GroupConfigs,
 )
 """Every kind of metadata, in the order of a snapshot."""
 
@@ -67,6 +69,7 @@ class MetadataImage(Image):
         self.scram_credentials = credentials.verifiers
         self._acls = self.of(Acls)
         self._topics, self._holders = topics, self.of(Holders)
+        self._identity = object()
 
     def apply(self, event: Any) -> None:
         super().apply(event)
@@ -76,6 +79,11 @@ class MetadataImage(Image):
     @property
     def cluster_id(self) -> str:
         return self.of(Identifiers).cluster_id
+
+    @property
+    def topics_version(self) -> object:
+        """Differs after any change of topics, and from that of any other image."""
+        return self._identity, self._topics.version
 
     @property
     def partition_count(self) -> int:

@@ -20,6 +20,9 @@ NODES_MAX = 100
 TRANSACTIONS_LEVEL = 2
 """From this level on, every node understands transactional batches and markers."""
 
+CONSUMER_GROUPS_LEVEL = 2
+"""From this level on, every node can coordinate groups of type `consumer`."""
+
 LEVELS = (1, 2)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""

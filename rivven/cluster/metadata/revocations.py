@@ -155,7 +155,7 @@ class Revocations:
         self.version = 0
         self._entries: dict[tuple[str, str, str], Revocation] = {}
         self._by_id: dict[str, Revocation] = {}
-        self._ends = Timers()
+        self._ends = Timers[str]()
 
     def __len__(self) -> int:
         return len(self._entries)

@@ -147,7 +147,7 @@ class Tokens:
         self._tokens: dict[str, Token] = {}
         self._by_digest: dict[bytes, str] = {}
         self._by_owner: dict[Principal, dict[str, None]] = {}
-        self._ends = Timers()
+        self._ends = Timers[str]()
 
     # -- reading ---------------------------------------------------------------------------------------------
 

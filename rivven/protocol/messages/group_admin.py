@@ -87,6 +87,7 @@ class DeleteGroupsResponse(Response, api=ApiKey.DELETE_GROUPS):
     class DeletableGroupResult(Struct):
         group_id: str = s.string(entity="groupId")
         error_code: int = s.i16()
+        error_message: str | None = s.string("3+", nullable="", default=None)
 
     throttle_time_ms: int = s.i32()
     results: list[DeleteGroupsResponse.DeletableGroupResult] = s.array("DeletableGroupResult")

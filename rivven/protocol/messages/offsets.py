@@ -5,6 +5,8 @@ Declarations only; field names, order and version spans are Kafka's.
 
 from __future__ import annotations
 
+from uuid import UUID
+
 from rivven.protocol import schema as s
 from rivven.protocol.api import ApiKey
 from rivven.protocol.schema import Request, Response, Struct
@@ -52,7 +54,8 @@ class OffsetCommitRequest(Request, api=ApiKey.OFFSET_COMMIT):
         committed_metadata: str | None = s.string(nullable="")
 
     class OffsetCommitRequestTopic(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-9", entity="topicName")
+        topic_id: UUID = s.uuid("10+")
         partitions: list[OffsetCommitRequest.OffsetCommitRequestPartition] = s.array(
             "OffsetCommitRequestPartition"
         )
@@ -71,7 +74,8 @@ class OffsetCommitResponse(Response, api=ApiKey.OFFSET_COMMIT):
         error_code: int = s.i16()
 
     class OffsetCommitResponseTopic(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-9", entity="topicName")
+        topic_id: UUID = s.uuid("10+")
         partitions: list[OffsetCommitResponse.OffsetCommitResponsePartition] = s.array(
             "OffsetCommitResponsePartition"
         )
@@ -86,7 +90,8 @@ class OffsetFetchRequest(Request, api=ApiKey.OFFSET_FETCH):
         partition_indexes: list[int] = s.array("i32")
 
     class OffsetFetchRequestTopics(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-9", entity="topicName")
+        topic_id: UUID = s.uuid("10+")
         partition_indexes: list[int] = s.array("i32")
 
     class OffsetFetchRequestGroup(Struct):
@@ -127,7 +132,8 @@ class OffsetFetchResponse(Response, api=ApiKey.OFFSET_FETCH):
         error_code: int = s.i16()
 
     class OffsetFetchResponseTopics(Struct):
-        name: str = s.string(entity="topicName")
+        name: str = s.string("0-9", entity="topicName")
+        topic_id: UUID = s.uuid("10+")
         partitions: list[OffsetFetchResponse.OffsetFetchResponsePartitions] = s.array(
             "OffsetFetchResponsePartitions"
         )

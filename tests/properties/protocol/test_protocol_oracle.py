@@ -25,7 +25,7 @@ FILLED = 8
 """Random instances of each (message, version): 2,900 round trips in about ten seconds."""
 
 
-NEWER_THAN_KIO = {(18, 5)}
+NEWER_THAN_KIO = {(18, 5), (42, 3)}
 
 
 def _oracle_class(layout: Layout) -> Any:

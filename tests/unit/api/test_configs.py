@@ -134,7 +134,7 @@ async def test_what_cannot_be_described(world: World) -> None:
         (BROKER, "2"),
         (LOGGER, "1"),
         (METRICS, "x"),
-        (GROUP, "g"),
+        (GROUP, ""),
         (9, ""),
     ]
     answer = await world.call(DESCRIBE, 4, describing(*asked))
@@ -227,7 +227,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
         (changing("2", ("log.retention.ms", SET, "1"), kind=BROKER), ErrorCode.INVALID_REQUEST),
         (changing("1", ("num.partitions", SET, "2"), kind=BROKER), ErrorCode.INVALID_CONFIG),
         (changing("1", ("x", SET, "2"), kind=LOGGER), ErrorCode.INVALID_REQUEST),
-        (changing("g", ("x", SET, "2"), kind=GROUP), ErrorCode.INVALID_REQUEST),
+        (changing("g", ("x", SET, "2"), kind=GROUP), ErrorCode.INVALID_CONFIG),
     ],
 )
 async def test_changes_that_are_refused(world: World, request_: Any, code: ErrorCode) -> None:

@@ -120,5 +120,8 @@ def test_settings_come_by_their_kafka_names() -> None:
             "offset.metadata.max.bytes": 5,
             "offsets.retention.minutes": 6,
             "offsets.retention.check.interval.ms": 7,
+            "group.consumer.max.size": 8,
+            "group.consumer.assignors": ("range",),
+            "group.consumer.migration.policy": "upgrade",
         }
-    ) == GroupSettings(1, 2, 3, 4, 5, 360_000, 7)
+    ) == GroupSettings(1, 2, 3, 4, 5, 360_000, 7, 8, ("range",), True, False)

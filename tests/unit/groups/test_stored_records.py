@@ -50,7 +50,7 @@ def test_what_other_brokers_wrote_is_read() -> None:
 
 
 def test_records_of_other_group_types_are_left_alone() -> None:
-    assert decode(JournalRecord(b"\0\x03\0\x03grp", b"\0\0whatever")) is None
+    assert decode(JournalRecord(b"\0\x11\0\x03grp", b"\0\0whatever")) is None
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ def test_versions_outside_the_range_are_not_offered(key: ApiKey) -> None:
 
 
 def test_unknown_keys_are_not_offered() -> None:
-    for key in (-1, 4, 52, 68, 94, 32767):
+    for key in (-1, 4, 52, 67, 94, 32767):
         with pytest.raises(UnsupportedApi):
             codec.parse_request(key, 0, b"")
         with pytest.raises(UnsupportedApi):

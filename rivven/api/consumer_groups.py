@@ -1,0 +1,175 @@
+"""Groups of type `consumer` (KIP-848): ConsumerGroupHeartbeat (68) and ConsumerGroupDescribe (69)."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.group_members import Members
+from rivven.api.rules import Require, Rule, Split
+from rivven.cluster.metadata.group_configs import check_level
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, Partitions
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.settings import MEMBER_BYTES_MAX
+from rivven.groups.subscription import interned
+from rivven.protocol import messages as m
+from rivven.types import Operation, ResourceType
+
+_Beat = m.ConsumerGroupHeartbeatResponse
+_Describe = m.ConsumerGroupDescribeResponse
+
+TOPICS_MAX = 20_000
+"""Topics that one member may subscribe to by name."""
+
+
+def _heartbeat_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return _Beat(error_code=code)
+
+
+def _deny_describe(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
+    response.groups.append(_Describe.DescribedGroup(error_code=code, group_id=item))
+
+
+HEARTBEAT_RULES: tuple[Rule, ...] = (Require(Operation.READ, ResourceType.GROUP, denied=_heartbeat_failed),)
+DESCRIBE_RULES: tuple[Rule, ...] = (Split(Operation.DESCRIBE, ResourceType.GROUP, deny=_deny_describe),)
+
+
+class ConsumerGroupHandlers:
+    """Both APIs also need Describe on every topic that they name."""
+
+    def __init__(self, coordinator: GroupCoordinator) -> None:
+        self._coordinator = coordinator
+        self._members = Members(coordinator)
+
+    async def heartbeat(self, context: RequestContext, request: Any) -> Any:
+        member_id = request.member_id
+        if not member_id and context.api_version == 0 and request.member_epoch == 0:
+            member_id = str(uuid.uuid4())
+        try:
+            check_level(self._coordinator.image().nodes)
+            command = ConsumerHeartbeat(
+                group_id=request.group_id,
+                member_id=member_id,
+                epoch=request.member_epoch,
+                client_id=context.client_id or "",
+                client_host=f"/{context.session.host}",
+                instance_id=request.instance_id,
+                rack_id=request.rack_id,
+                rebalance_timeout_ms=request.rebalance_timeout_ms,
+                names=await _subscribed(context, request.subscribed_topic_names),
+                pattern=request.subscribed_topic_regex,
+                assignor=request.server_assignor,
+                owned=await _owned(request.topic_partitions),
+            )
+            reply: HeartbeatReply = await self._members.ask(context, command)
+        except RivvenError as error:
+            return _Beat(error_code=error.code, error_message=error.message)
+        response = _Beat(
+            member_id=member_id, member_epoch=reply.epoch, heartbeat_interval_ms=reply.interval_ms
+        )
+        if reply.assignment is not None:
+            topics = [
+                _Beat.TopicPartitions(topic_id=key, partitions=indexes)
+                for key, indexes in reply.assignment.items()
+            ]
+            response.assignment = _Beat.Assignment(topic_partitions=topics)
+        return response
+
+    async def describe(self, context: RequestContext, request: Any) -> Any:
+        """Clients try DescribeGroups for a group that is not found here."""
+        response, turn = _Describe(), this_turn()
+        for group_id in dict.fromkeys(request.group_ids):
+            try:
+                entry = await self._describe(context, group_id)
+                if request.include_authorized_operations:
+                    entry.authorized_operations = context.access.authorized_operations(
+                        ResourceType.GROUP, group_id
+                    )
+            except RivvenError as error:
+                entry = _Describe.DescribedGroup(
+                    error_code=error.code, error_message=error.message, group_id=group_id
+                )
+            response.groups.append(entry)
+            if turn.over():
+                await turn.next()
+        return response
+
+    async def _describe(self, context: RequestContext, group_id: str) -> Any:
+        group = self._coordinator.consumer_group(group_id)
+        if group is None:
+            raise RivvenError("there is no such group of type consumer", ErrorCode.GROUP_ID_NOT_FOUND)
+        entry = _Describe.DescribedGroup(
+            group_id=group_id,
+            group_state=group.state,
+            group_epoch=group.epoch,
+            assignment_epoch=group.target.epoch,
+            assignor_name=group.assignor(self._coordinator.settings.assignors),
+        )
+        assignments, targets, named = group.assignments.copy(), group.targets.copy(), set[str]()
+        for member_id, member in group.members.copy().items():
+            entry.members.append(
+                _Describe.Member(
+                    member_id=member_id,
+                    instance_id=member.instance_id,
+                    rack_id=member.rack_id,
+                    member_epoch=assignments[member_id].epoch,
+                    client_id=member.client_id,
+                    client_host=member.client_host,
+                    subscribed_topic_names=sorted(member.subscription.names),
+                    subscribed_topic_regex=member.subscription.pattern,
+                    assignment=await self._assignment(assignments[member_id].assigned, named),
+                    target_assignment=await self._assignment(targets.get(member_id, {}), named),
+                    member_type=0 if member.classic else 1,
+                )
+            )
+            if this_turn().over():
+                await this_turn().next()
+        await _require_describe(context, named)
+        return entry
+
+    async def _assignment(self, partitions: Mapping[uuid.UUID, Collection[int]], named: set[str]) -> Any:
+        assignment, topics = _Describe.Assignment(), self._coordinator.image().topics_by_id
+        async for some in this_turn().slices(partitions.items()):
+            for topic_id, indexes in some:
+                if topic := topics.get(topic_id):
+                    named.add(topic.name)
+                    assignment.topic_partitions.append(
+                        _Describe.TopicPartitions(
+                            topic_id=topic_id, topic_name=topic.name, partitions=sorted(indexes)
+                        )
+                    )
+        return assignment
+
+
+async def _require_describe(context: RequestContext, names: Collection[str]) -> None:
+    turn = this_turn()
+    for name in names:
+        if not context.access.allowed(Operation.DESCRIBE, ResourceType.TOPIC, name):
+            raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        if turn.over():
+            await turn.next()
+
+
+async def _subscribed(context: RequestContext, names: list[str] | None) -> frozenset[str] | None:
+    if names is None:
+        return None
+    if len(names) > TOPICS_MAX or sum(len(name.encode()) for name in names) > MEMBER_BYTES_MAX:
+        raise InvalidRequest(f"a subscription has at most {TOPICS_MAX} names and {MEMBER_BYTES_MAX} bytes")
+    await _require_describe(context, names)
+    return interned(frozenset(names))
+
+
+async def _owned(topics: list[Any] | None) -> Partitions | None:
+    if topics is None:
+        return None
+    owned: dict[uuid.UUID, frozenset[int]] = {}
+    turn = this_turn()
+    for topic in topics:
+        owned[topic.topic_id] = frozenset(topic.partitions).union(owned.get(topic.topic_id, ()))
+        if turn.over():
+            await turn.next()
+    return owned

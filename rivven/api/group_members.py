@@ -1,0 +1,60 @@
+"""Takes a member's request to its group, and does the long work that the group's machine asks for."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.listing import matching_names, visible_names
+from rivven.errors import RivvenError
+from rivven.groups.commands import MemberRequest, Refused, Resolved, Subscription, Unassigned
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.subscription import interned
+from rivven.shards.service import CoordinatorUnavailable
+from rivven.types import Operation, ResourceType
+
+ROUNDS_MAX = 8
+"""A request takes up to three rounds, unless others change the same member meanwhile."""
+
+RIGHTS_MS = 600_000
+"""Rights are asked again this often, for authorizers that do not announce their changes."""
+
+PATTERNS_REMEMBERED = 128
+
+
+class Members:
+    def __init__(self, coordinator: GroupCoordinator) -> None:
+        self._coordinator = coordinator
+        self._matches: dict[tuple[object, str], list[str]] = {}
+
+    async def ask(self, context: RequestContext, command: Any) -> Any:
+        """The reply to a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat. Raises RivvenError."""
+        access, coordinator = context.access, self._coordinator
+        rights = access.subject, access.version, context.now_ms // RIGHTS_MS
+        shard, resolved, assigned = coordinator.shard_of(command.group_id), None, False
+        for _ in range(ROUNDS_MAX):
+            reply = await coordinator.submit_to(shard, MemberRequest(command, rights, resolved, assigned))
+            if isinstance(reply, Subscription):
+                names = reply.names.union(await self._matching(reply.pattern))
+                visible = await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, names)
+                resolved = Resolved(rights, reply, interned(frozenset(visible)))
+            elif isinstance(reply, Unassigned):
+                await coordinator.assign(command.group_id)
+                command, assigned = reply.command, True
+            elif isinstance(reply, Refused):
+                raise RivvenError(reply.message, reply.error)
+            else:
+                return reply
+        raise CoordinatorUnavailable("other requests keep changing this member")
+
+    async def _matching(self, pattern: str) -> list[str]:
+        if not pattern:
+            return []
+        image = self._coordinator.image()
+        key = image.topics_version, pattern
+        if key not in self._matches:
+            names = await matching_names(pattern, image.topics)
+            if len(self._matches) >= PATTERNS_REMEMBERED:
+                self._matches.clear()
+            self._matches[key] = names
+        return self._matches[key]

@@ -1,0 +1,107 @@
+"""The family of settings that single groups have. As in Kafka, the group need not exist."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Mapping
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import ConfigChange
+from rivven.cluster.metadata.config_changes import changed_configs
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, Nodes
+from rivven.config.broker_settings import BROKER_SETTINGS
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+
+GROUPS_MAX = 10_000
+NAME_CHARACTERS_MAX = 1_000
+
+SESSION, HEARTBEAT = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+
+GROUP_SETTINGS = {
+    name: dataclasses.replace(BROKER_SETTINGS[f"group.{name}"], name=name, mutable=True)
+    for name in (HEARTBEAT, SESSION)
+}
+
+
+class AlterGroupConfigs(Struct, frozen=True):
+    """Change a group's settings; `replace` forgets all that are not named. Reply: None."""
+
+    group_id: str
+    changes: tuple[ConfigChange, ...]
+    replace: bool = False
+    validate_only: bool = False
+
+
+class GroupConfigsChanged(Struct, frozen=True):
+    """All settings of a group after the change."""
+
+    group_id: str
+    settings: dict[str, str]
+
+
+def check_level(nodes: Nodes) -> None:
+    """Older nodes know neither these settings nor the groups that they are for."""
+    if nodes.by_id and nodes.level < CONSUMER_GROUPS_LEVEL:
+        raise RivvenError(
+            "the new group protocol is available after `rivven cluster upgrade`",
+            ErrorCode.UNSUPPORTED_VERSION,
+        )
+
+
+class GroupConfigs:
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(GroupConfigsChanged, "group-configs", "group_id"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (AlterGroupConfigs,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_group: dict[str, dict[str, str]] = {}
+
+    def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
+        return _value(self.by_group.get(group_id, {}), name, broker)
+
+    def decide(self, command: AlterGroupConfigs, image: Image, now_ms: int) -> Decided:
+        check_level(image.of(Nodes))
+        if not 0 < len(command.group_id) <= NAME_CHARACTERS_MAX:
+            raise InvalidRequest(
+                f"a group with settings needs a name of 1 to {NAME_CHARACTERS_MAX} characters"
+            )
+        current, broker = self.by_group.get(command.group_id, {}), image.broker.static
+        own = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
+        for name, text in sorted(own.items() - current.items()):
+            low, high = _bounds(name, broker)
+            if not low <= int(text) <= high:
+                raise InvalidConfig(f"{name}: this broker allows {low} to {high}")
+        if _value(own, HEARTBEAT, broker) >= _value(own, SESSION, broker):
+            raise InvalidConfig(f"{HEARTBEAT} must be less than {SESSION}")
+        if own and not current and len(self.by_group) >= GROUPS_MAX:
+            raise RivvenError(f"at most {GROUPS_MAX} groups can have settings", ErrorCode.POLICY_VIOLATION)
+        if command.validate_only or own == current:
+            return (), None
+        return (GroupConfigsChanged(command.group_id, own),), None
+
+    def apply(self, event: GroupConfigsChanged, version: int) -> None:
+        self.version = version
+        if event.settings:
+            self.by_group[event.group_id] = event.settings
+        else:
+            self.by_group.pop(event.group_id, None)
+
+    def events(self) -> Iterator[Any]:
+        return iter([GroupConfigsChanged(*item) for item in self.by_group.items()])
+
+
+def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:
+    kind, _, rest = name.partition(".")
+    return broker[f"group.{kind}.min.{rest}"], broker[f"group.{kind}.max.{rest}"]
+
+
+def _value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
+    if name not in own:
+        return int(broker[f"group.{name}"])
+    low, high = _bounds(name, broker)  # They may have changed since the value was set.
+    return max(low, min(int(own[name]), high))

@@ -1,0 +1,138 @@
+"""The assignors `uniform` and `range`. They are generators that yield wherever other work may run.
+
+Given its own result, an assignor changes nothing. So a new coordinator can compute the targets again.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Generator, Mapping, Sequence
+from heapq import heapify, heappop, heapreplace
+from typing import NamedTuple, TypeVar
+from uuid import UUID
+
+from rivven.groups.commands import Partitions
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+
+
+class Pool(NamedTuple):
+    """Topics that have the same subscribers. A member is its position in the list of targets."""
+
+    sizes: Mapping[UUID, int]
+    members: Sequence[int]
+
+
+def by_range(pools: Sequence[Pool], before: Sequence[Partitions]) -> Steps[list[Partitions]]:
+    """Consecutive partitions of each topic, so that topics of the same size are split in the same way."""
+    targets: list[dict[UUID, frozenset[int]]] = [{} for _ in before]
+    for pool in pools:
+        for topic_id, size in pool.sizes.items():
+            each, extra = divmod(size, len(pool.members))
+            end = 0
+            for place, member in enumerate(pool.members[:size]):
+                start, end = end, end + each + (place < extra)
+                targets[member][topic_id] = frozenset(range(start, end))
+                yield
+    return list(targets)
+
+
+def uniform(pools: Sequence[Pool], before: Sequence[Partitions]) -> Steps[list[Partitions]]:
+    """A partition stays where it is, unless another subscriber has at least two partitions fewer."""
+    loads = [0] * len(before)
+    shares = [_Shares(pool, loads) for pool in sorted(pools, key=lambda pool: len(pool.members))]
+    for share in shares:
+        yield from share.keep(before)
+    for share in shares:
+        yield from share.fill()
+    moved = True
+    while moved:
+        moved = False
+        for share in shares:
+            moved |= yield from share.balance()
+    targets: list[dict[UUID, frozenset[int]]] = [{} for _ in before]
+    for share in shares:
+        yield from share.add_to(targets)
+    return list(targets)
+
+
+ASSIGNORS = {"uniform": uniform, "range": by_range}
+
+
+class _Shares:
+    """Who has which partitions of one pool. `loads` counts each member's partitions in all pools.
+
+    A partition is the number `index * topics + topic`. In that order the topics alternate, so a member that
+    gives up its last partitions gives up some of each topic.
+    """
+
+    def __init__(self, pool: Pool, loads: list[int]) -> None:
+        self._pool = pool
+        self._loads = loads
+        self._ids = list(pool.sizes)
+        self._free: dict[UUID, tuple[int, set[int]]] = {}
+        self._held: defaultdict[int, list[int]] = defaultdict(list)
+
+    def keep(self, before: Sequence[Partitions]) -> Steps[None]:
+        for topic, (topic_id, size) in enumerate(self._pool.sizes.items()):
+            self._free[topic_id] = topic, set(range(size))
+            yield
+        for member in self._pool.members:
+            held = []
+            for topic_id in before[member].keys() & self._free.keys():
+                topic, free = self._free[topic_id]
+                kept = free & before[member][topic_id]
+                free -= kept
+                held += [index * len(self._ids) + topic for index in kept]
+                yield
+            if held:
+                self._held[member] = sorted(held)
+                self._loads[member] += len(held)
+            yield
+
+    def fill(self) -> Steps[None]:
+        takers = self._takers()
+        for topic, free in self._free.values():
+            for index in sorted(free):
+                self._give(takers, index * len(self._ids) + topic)
+                yield
+            yield
+
+    def balance(self) -> Steps[bool]:
+        loads, takers, moved = self._loads, self._takers(), False
+        yield
+        givers = [(-loads[member], member) for member, held in self._held.items() if held]
+        heapify(givers)
+        while givers and loads[giver := givers[0][1]] - loads[takers[0][1]] > 1:
+            self._give(takers, self._held[giver].pop())
+            loads[giver] -= 1
+            if self._held[giver]:
+                heapreplace(givers, (-loads[giver], giver))
+            else:
+                heappop(givers)
+            moved = True
+            yield
+        return moved
+
+    def add_to(self, targets: list[dict[UUID, frozenset[int]]]) -> Steps[None]:
+        for member, held in self._held.items():
+            by_topic = defaultdict(list)
+            for partition in held:
+                index, topic = divmod(partition, len(self._ids))
+                by_topic[topic].append(index)
+                yield
+            for topic, indexes in by_topic.items():
+                targets[member][self._ids[topic]] = frozenset(indexes)
+                yield
+
+    def _takers(self) -> list[tuple[int, int]]:
+        takers = [(self._loads[member], member) for member in self._pool.members]
+        heapify(takers)
+        return takers
+
+    def _give(self, takers: list[tuple[int, int]], partition: int) -> None:
+        member = takers[0][1]
+        self._held[member].append(partition)
+        self._loads[member] += 1
+        heapreplace(takers, (self._loads[member], member))

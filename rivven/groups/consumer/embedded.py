@@ -1,0 +1,70 @@
+"""The subscriptions and assignments that classic consumers embed as bytes in their requests."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+from uuid import UUID
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups import group as classic
+from rivven.groups.commands import Partitions, Subscription
+from rivven.groups.consumer.group import Classic, Member
+from rivven.groups.subscription import interned
+from rivven.protocol.codec import parse_data, write_data
+from rivven.protocol.exceptions import ProtocolError
+from rivven.protocol.messages.consumer_records import ConsumerProtocolAssignment, ConsumerProtocolSubscription
+from rivven.protocol.schema import Data
+
+
+def read_member(member: classic.Member, image: MetadataImage) -> tuple[Member, Partitions]:
+    """A classic member in the new form, and the partitions that it owned when it joined."""
+    read = _parse(ConsumerProtocolSubscription, member.protocols[0][1])
+    converted = Member(
+        member.instance_id,
+        read.rack_id or None,
+        member.client_id,
+        member.client_host,
+        Subscription(interned(frozenset(read.topics))),
+        member.rebalance_timeout_ms,
+        classic=Classic(member.session_timeout_ms, member.protocols),
+    )
+    return converted, _by_id(read.owned_partitions, image)
+
+
+def read_assignment(data: bytes, image: MetadataImage) -> tuple[Partitions, bytes | None]:
+    """The partitions, and what the client's assignor added."""
+    if not data:
+        return {}, None
+    read = _parse(ConsumerProtocolAssignment, data)
+    return _by_id(read.assigned_partitions, image), read.user_data
+
+
+def write_assignment(partitions: Mapping[UUID, Collection[int]], image: MetadataImage) -> bytes:
+    """Version 0, which every client reads. Later versions have the same fields."""
+    topics = [
+        ConsumerProtocolAssignment.TopicPartition(topic=topic.name, partitions=sorted(indexes))
+        for topic_id, indexes in partitions.items()
+        if (topic := image.topics_by_id.get(topic_id))
+    ]
+    assignment = ConsumerProtocolAssignment(assigned_partitions=topics, user_data=b"")
+    return bytes(2) + write_data("ConsumerProtocolAssignment", 0, assignment)
+
+
+def _parse(layout: type[Data], data: bytes) -> Any:
+    # Some clients state a version whose fields they do not send.
+    for version in range(min(int.from_bytes(data[:2], signed=True), layout.__versions__[1]), -1, -1):
+        try:
+            return parse_data(layout.__name__, version, data, 2)
+        except ProtocolError:
+            continue
+    raise RivvenError("a member is not a consumer", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+
+
+def _by_id(entries: list[Any], image: MetadataImage) -> Partitions:
+    found: dict[UUID, set[int]] = {}
+    for entry in entries:
+        if entry.partitions and (topic := image.topics.get(entry.topic)):
+            found.setdefault(topic.topic_id, set()).update(entry.partitions)
+    return {topic_id: frozenset(indexes) for topic_id, indexes in found.items()}

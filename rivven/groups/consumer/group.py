@@ -1,0 +1,222 @@
+"""A group of type `consumer`: the newest value of each of its keys, and indexes over them.
+
+Compaction may remove any older record, so `apply` must give the same result for keys in any order.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.errors import ErrorCode
+from rivven.groups.commands import Partitions, Resolved, Subscription
+from rivven.groups.events import ConsumerStored, Key
+from rivven.groups.group import GroupState, Protocols
+
+Owned = Mapping[UUID, Mapping[int, int]]
+"""Topic id -> partition -> the member's epoch when it got the partition (KIP-1251)."""
+
+
+class Classic(NamedTuple):
+    """What is known only of members that speak the classic protocol."""
+
+    session_timeout_ms: int
+    protocols: Protocols
+
+
+class Member(Struct, frozen=True):
+    instance_id: str | None = None
+    rack_id: str | None = None
+    client_id: str = ""
+    client_host: str = ""
+    subscription: Subscription = Subscription()
+    rebalance_timeout_ms: int = -1
+    assignor: str | None = None
+    classic: Classic | None = None
+
+    def wants_same(self, other: Member | None) -> bool:
+        return other is not None and (self.subscription, self.assignor) == (
+            other.subscription,
+            other.assignor,
+        )
+
+
+class Progress(IntEnum):
+    """How far a member is from its target, with Kafka's codes."""
+
+    STABLE = 0
+    UNREVOKED = 1
+    """It must give up partitions before it gets the next epoch."""
+    UNRELEASED = 2
+    """It waits for partitions that others still hold."""
+
+
+class Assignment(Struct, frozen=True):
+    """What a member holds now. Nobody else gets a partition that is in `assigned` or `revoking`."""
+
+    epoch: int = 0
+    previous_epoch: int = 0
+    progress: Progress = Progress.STABLE
+    assigned: Owned = {}
+    revoking: Owned = {}
+
+
+class TargetEpoch(NamedTuple):
+    """The group epoch for which the targets were computed, and when."""
+
+    epoch: int
+    since_ms: int
+
+
+class Basis(NamedTuple):
+    """What the targets were last computed from."""
+
+    changes: int
+    topics_version: object
+    sizes_hash: int
+
+
+class ConsumerGroup:
+    def __init__(self, group_id: str) -> None:
+        self.group_id = group_id
+        self.members: dict[str, Member] = {}
+        self.targets: dict[str, Partitions] = {}
+        self.assignments: dict[str, Assignment] = {}
+        self.stored: dict[Key, dict[str, Any]] = {
+            Key.EPOCH: {},
+            Key.MEMBER: self.members,
+            Key.TARGET: self.targets,
+            Key.TARGET_EPOCH: {},
+            Key.ASSIGNMENT: self.assignments,
+        }
+        self.instances: dict[str, set[str]] = {}
+        """Instance id -> member ids. Only a replay can see more than one."""
+        self.holders: dict[UUID, Counter[int]] = {}
+        self.stages: Counter[tuple[int, Progress]] = Counter()
+        """How many members have each epoch and progress."""
+        self.supporters: Counter[str] = Counter()
+        """How many classic members know each of the clients' assignors."""
+        self.classic_count = 0
+        # The rest is not durable.
+        self.resolved: dict[str, Resolved] = {}
+        self.duties: dict[str, int] = {}
+        """By when a member must have revoked its partitions, or, if it is classic, have joined or synced."""
+        self.changes = 0
+        """Rises with every change of members that could change the targets."""
+        self.basis: Basis | None = None
+
+    @property
+    def epoch(self) -> int:
+        epoch: int = self.stored[Key.EPOCH][""]
+        return epoch
+
+    @property
+    def target(self) -> TargetEpoch:
+        target: TargetEpoch = self.stored[Key.TARGET_EPOCH][""]
+        return target
+
+    @property
+    def state(self) -> GroupState:
+        if not self.members:
+            return GroupState.EMPTY
+        if self.epoch > self.target.epoch:
+            return GroupState.ASSIGNING
+        done = self.stages[self.epoch, Progress.STABLE] == len(self.members)
+        return GroupState.STABLE if done else GroupState.RECONCILING
+
+    def static_member(self, instance_id: str | None) -> str | None:
+        return None if instance_id is None else next(iter(self.instances.get(instance_id, ())), None)
+
+    def assignor(self, offered: tuple[str, ...]) -> str:
+        """The assignor that most members ask for. The first of the offered ones wins a tie."""
+        return max(offered, key=Counter(member.assignor for member in self.members.values()).__getitem__)
+
+    def subscribed_topics(self) -> frozenset[str] | None:
+        """None while some member's pattern has not been matched since the group was loaded."""
+        found = {resolved.topics for resolved in self.resolved.values()}
+        for member_id, member in self.members.items():
+            if member.subscription.pattern and member_id not in self.resolved:
+                return None
+            found.add(member.subscription.names)
+        return frozenset[str]().union(*found)
+
+    def check_fetch(self, member_id: str, epoch: int) -> ErrorCode:
+        """Whether a caller that says it is this member may read the group's offsets."""
+        if member_id not in self.members:
+            return ErrorCode.UNKNOWN_MEMBER_ID
+        if epoch == self.assignments[member_id].epoch:
+            return ErrorCode.NONE
+        return (
+            ErrorCode.ILLEGAL_GENERATION if self.members[member_id].classic else ErrorCode.STALE_MEMBER_EPOCH
+        )
+
+    def events(self) -> list[ConsumerStored]:
+        return [
+            ConsumerStored(self.group_id, key, member_id, value)
+            for key, values in self.stored.items()
+            for member_id, value in values.items()
+        ]
+
+    def tombstones(self) -> list[ConsumerStored]:
+        return [ConsumerStored(self.group_id, e.key, e.member_id, None) for e in reversed(self.events())]
+
+    def apply(self, event: ConsumerStored) -> None:
+        values, member_id, new = self.stored[event.key], event.member_id, event.value
+        old = values.pop(member_id, None)
+        if new is not None:
+            values[member_id] = new
+        if event.key is Key.ASSIGNMENT:
+            self._index_assignment(old, new)
+        elif event.key is Key.MEMBER:
+            self._index_member(member_id, old, -1)
+            self._index_member(member_id, new, 1)
+            if new is None or not new.wants_same(old):
+                self.changes += 1
+            if new is None:
+                self.resolved.pop(member_id, None)
+                self.duties.pop(member_id, None)
+
+    def resolve(self, member_id: str, resolved: Resolved) -> None:
+        known, (names, pattern) = self.resolved.get(member_id), resolved.subscription
+        # A plan takes the names of a member that is not resolved, so the same names change nothing.
+        same = resolved.same_topics(known) if known or pattern else resolved.topics == names
+        if not same:
+            self.changes += 1
+        self.resolved[member_id] = resolved
+
+    def _index_member(self, member_id: str, member: Member | None, step: int) -> None:
+        if member is None:
+            return
+        if member.instance_id is not None and (
+            ids := self.instances.pop(member.instance_id, set()) ^ {member_id}
+        ):
+            self.instances[member.instance_id] = ids
+        if member.classic is not None:
+            self.classic_count += step
+            for name in dict(member.classic.protocols):
+                _count(self.supporters, name, step)
+
+    def _index_assignment(self, old: Assignment | None, new: Assignment | None) -> None:
+        same = old and new and (old.assigned, old.revoking) == (new.assigned, new.revoking)
+        for assignment, step in ((new, 1), (old, -1)):
+            if assignment is None:
+                continue
+            _count(self.stages, (assignment.epoch, assignment.progress), step)
+            if same:
+                continue
+            for topic_id, partitions in (*assignment.assigned.items(), *assignment.revoking.items()):
+                holders = self.holders.pop(topic_id, None) or Counter()
+                for partition in partitions:
+                    _count(holders, partition, step)
+                if holders:
+                    self.holders[topic_id] = holders
+
+
+def _count(counter: Counter[Any], key: object, step: int) -> None:
+    if count := counter.pop(key, 0) + step:
+        counter[key] = count

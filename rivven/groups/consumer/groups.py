@@ -1,0 +1,177 @@
+"""The groups of type `consumer` in one group machine. Their offsets stay with that machine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.errors import ErrorCode
+from rivven.groups import joining
+from rivven.groups.commands import (
+    CommitOffsets,
+    ConsumerHeartbeat,
+    Heartbeat,
+    JoinGroup,
+    JoinReply,
+    LeaveGroup,
+    MemberRequest,
+    PlanTargets,
+    Subscription,
+    SyncGroup,
+    Unassigned,
+)
+from rivven.groups.consumer import classic_members, heartbeats, migration
+from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
+from rivven.groups.consumer.planning import Plan, SetTargets, outdated
+from rivven.groups.consumer.reconciling import held_since
+from rivven.groups.consumer.transition import MemberSeen, Transition, unknown_member
+from rivven.groups.events import ConsumerStored, Key
+from rivven.groups.group import Group
+from rivven.groups.settings import GroupSettings
+from rivven.machine.state_machine import Outcome
+from rivven.machine.timers import Timers
+
+MEMBERS_PER_WAKE = 64
+
+_LOADED = 0
+"""The deadline of a member that was read from the log. Its session begins at the first wake."""
+
+_REQUESTS: dict[type, Callable[[Transition, MemberRequest], Any]] = {
+    ConsumerHeartbeat: heartbeats.heartbeat,
+    JoinGroup: classic_members.join,
+    SyncGroup: classic_members.sync,
+    Heartbeat: classic_members.heartbeat,
+}
+
+
+class ConsumerGroups:
+    def __init__(
+        self, groups: dict[str, ConsumerGroup], settings: GroupSettings, image: Callable[[], MetadataImage]
+    ) -> None:
+        self._groups = groups
+        self._settings = settings
+        self._image = image
+        self._timers = Timers[tuple[str, str]]()
+
+    def apply(self, event: object) -> None:
+        match event:
+            case MemberSeen(group_id, member_id, deadline, duty, resolved):
+                group = self._groups[group_id]
+                self._timers.set((group_id, member_id), deadline)
+                group.duties.pop(member_id, None)
+                if duty is not None:
+                    group.duties[member_id] = duty
+                if resolved is not None:
+                    group.resolve(member_id, resolved)
+            case ConsumerStored(group_id, key, member_id, value):
+                group = self._groups[group_id] = self._groups.get(group_id) or ConsumerGroup(group_id)
+                group.apply(event)
+                if key is Key.MEMBER:
+                    self._timers.set((group_id, member_id), None if value is None else _LOADED)
+                if not any(group.stored.values()):
+                    del self._groups[group_id]
+            case SetTargets():
+                event.group.basis = event.basis
+
+    def request(
+        self, request: MemberRequest, classic: Group | None, ticket: int | None, now_ms: int
+    ) -> Outcome:
+        """`classic` is the group of that name, if it is not of this type."""
+        command = request.command
+        group = self._groups.get(command.group_id)
+        transition = self._transition(group or ConsumerGroup(command.group_id), now_ms)
+        if isinstance(command, ConsumerHeartbeat):
+            heartbeats.check(command, self._settings)
+            if group is None:
+                if command.epoch != heartbeats.JOIN:
+                    raise unknown_member()
+                if request.resolved is None:
+                    return _outcome(
+                        [], ticket, Subscription(command.names or frozenset(), command.pattern or "")
+                    )
+                migration.upgrade(transition, classic or Group(command.group_id))
+        elif isinstance(command, JoinGroup) and not transition.group.members:
+            if error := joining.check(command, None, self._settings):
+                return _outcome([], ticket, JoinReply(error, command.member_id))
+            migration.downgrade(transition)
+            return _outcome([transition], ticket, Unassigned(command))
+        elif isinstance(command, Heartbeat) and transition.group.members and migration.downgrade(transition):
+            return _outcome([transition], ticket, Unassigned(command))
+        return _outcome([transition], ticket, _REQUESTS[type(command)](transition, request))
+
+    def decide(
+        self, command: LeaveGroup | PlanTargets | SetTargets, ticket: int | None, now_ms: int
+    ) -> Outcome:
+        if isinstance(command, SetTargets):
+            current = self._groups.get(command.group.group_id) is command.group
+            return _outcome([self._set_targets(command, now_ms)] if current else [], ticket, None)
+        if isinstance(command, LeaveGroup):
+            transition = self._transition(self._groups[command.group_id], now_ms)
+            return _outcome([transition], ticket, classic_members.leave(transition, command))
+        group, image = self._groups.get(command.group_id), self._image()
+        if group is None or not outdated(group, image):
+            return _outcome([], ticket, None)
+        return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
+
+    def _set_targets(self, command: SetTargets, now_ms: int) -> Transition:
+        group, transition = command.group, self._transition(command.group, now_ms)
+        if command.epoch > group.target.epoch:
+            # After a crash between two parts, the group's epoch shows that the targets are not complete.
+            transition.store(Key.EPOCH, max(group.epoch, command.epoch))
+            for member_id, target in command.targets.items():
+                if member_id in group.members:
+                    transition.store(Key.TARGET, target, member_id)
+            if command.basis is not None:
+                transition.store(Key.TARGET_EPOCH, TargetEpoch(command.epoch, now_ms))
+        transition.volatile.append(command)
+        return transition
+
+    def wake(self, now_ms: int) -> Outcome:
+        due, again = self._timers.due(now_ms, MEMBERS_PER_WAKE)
+        transitions = {group_id: self._transition(self._groups[group_id], now_ms) for group_id, _ in due}
+        late: dict[str, list[str]] = {}
+        for group_id, member_id in due:
+            if self._timers.get((group_id, member_id)) == _LOADED:
+                transitions[group_id].renew(member_id, self._groups[group_id].members[member_id], None)
+            else:
+                late.setdefault(group_id, []).append(member_id)
+        for group_id, member_ids in late.items():
+            transitions[group_id].remove(member_ids)
+        return _outcome(list(transitions.values()), None, None, again)
+
+    def check_commit(self, command: CommitOffsets) -> ErrorCode:
+        """An older epoch is good for partitions that the member has held ever since (KIP-1251)."""
+        group, epoch, plain = self._groups[command.group_id], command.generation, command.producer is None
+        anonymous = not command.member_id and command.instance_id is None
+        if epoch < 0 and (not group.members or (anonymous and not plain)):
+            return ErrorCode.NONE
+        member = group.members.get(command.member_id)
+        if member is None:
+            return ErrorCode.UNKNOWN_MEMBER_ID
+        if plain and not member.classic and not command.knows_missing_groups:
+            return ErrorCode.UNSUPPORTED_VERSION
+        now, topics = group.assignments[command.member_id], self._image().topics
+        held = (
+            offset.topic in topics and held_since(now, topics[offset.topic].topic_id, offset.partition, epoch)
+            for offset in command.offsets
+        )
+        if 0 < epoch <= now.epoch and (epoch == now.epoch or all(held)):
+            return ErrorCode.NONE
+        return ErrorCode.STALE_MEMBER_EPOCH if plain and not member.classic else ErrorCode.ILLEGAL_GENERATION
+
+    def _transition(self, group: ConsumerGroup, now_ms: int) -> Transition:
+        return Transition(group, self._settings, self._image(), now_ms)
+
+
+def _outcome(
+    transitions: list[Transition], ticket: int | None, reply: Any, again: int | None = None
+) -> Outcome:
+    events, volatile = [], []
+    replies, wakes = [] if ticket is None else [(ticket, reply)], [] if again is None else [again]
+    for transition in transitions:
+        events += transition.events
+        volatile += transition.volatile
+        replies += transition.replies
+        wakes += transition.wakes
+    return Outcome(tuple(events), tuple(volatile), tuple(replies), min(wakes, default=None))

@@ -1,0 +1,106 @@
+"""ConsumerGroupHeartbeat: the one request with which a member joins, stays, follows its target and leaves."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, MemberRequest, Subscription, Unassigned
+from rivven.groups.consumer.group import Member, Progress
+from rivven.groups.consumer.reconciling import may_continue
+from rivven.groups.consumer.transition import Transition, unknown_member
+from rivven.groups.events import Key
+from rivven.groups.settings import GroupSettings, name_fits
+
+JOIN, LEAVE, AWAY = 0, -1, -2
+"""Epochs with a meaning. A static member that is away keeps its partitions until its session ends."""
+
+
+def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
+    """Refuse what is wrong whatever the state of the group."""
+    for field in ("group_id", "member_id", "instance_id", "rack_id"):
+        name = getattr(command, field)
+        if name is not None and not (name.strip() and name_fits(name)):
+            raise InvalidRequest(f"the {field.replace('_', ' ')} is empty or too long")
+    if command.epoch < AWAY or command.rebalance_timeout_ms < -1:
+        raise InvalidRequest("the epoch or the rebalance timeout is not valid")
+    if command.epoch == AWAY and command.instance_id is None:
+        raise InvalidRequest("only a static member can leave for a while")
+    if command.epoch == JOIN and (not _is_full(command) or command.owned):
+        raise InvalidRequest(
+            "a join needs a rebalance timeout, a subscription and an empty list of partitions"
+        )
+    if command.assignor is not None and command.assignor not in settings.assignors:
+        raise RivvenError(
+            f"the assignors are {', '.join(settings.assignors)}", ErrorCode.UNSUPPORTED_ASSIGNOR
+        )
+
+
+def heartbeat(transition: Transition, request: MemberRequest) -> HeartbeatReply | Subscription | Unassigned:
+    command, group = request.command, transition.group
+    member_id, member = command.member_id, _caller(transition, command)
+    if command.epoch < JOIN:
+        _leave(transition, command, member)
+        return HeartbeatReply(command.epoch)
+    if command.epoch != JOIN and not may_continue(group.assignments[member_id], command.epoch, command.owned):
+        raise RivvenError("give up all partitions and join again", ErrorCode.FENCED_MEMBER_EPOCH)
+    member = _updated(member, command)
+    if first := transition.admit(request, member_id, member):
+        return first
+    before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned)
+    duty = None
+    if after.revoking:
+        running = group.duties.get(member_id) if after is before else None
+        duty = running or transition.now_ms + member.rebalance_timeout_ms
+    transition.renew(member_id, member, duty)
+    changed = after is not before and after.assigned != before.assigned
+    tell = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
+    interval_ms = transition.setting("consumer.heartbeat.interval.ms")
+    return HeartbeatReply(after.epoch, interval_ms, transition.shown(after) if tell else None)
+
+
+def _is_full(command: ConsumerHeartbeat) -> bool:
+    """A client sends every field when it joins, and after it may have missed an answer."""
+    subscribes = command.names is not None or command.pattern is not None
+    return subscribes and command.rebalance_timeout_ms != -1 and command.owned is not None
+
+
+def _caller(transition: Transition, command: ConsumerHeartbeat) -> Member:
+    group = transition.group
+    if command.epoch != JOIN or command.member_id in group.members:
+        member = transition.member(command.member_id, command.instance_id)
+        if member.classic:
+            raise unknown_member()
+        return member if command.epoch != JOIN else Member(member.instance_id)
+    owner = group.static_member(command.instance_id)
+    # A classic member cannot say that it is away.
+    if owner is not None and group.assignments[owner].epoch != AWAY and not group.members[owner].classic:
+        raise RivvenError("another member still uses this instance id", ErrorCode.UNRELEASED_INSTANCE_ID)
+    return Member(command.instance_id)
+
+
+def _leave(transition: Transition, command: ConsumerHeartbeat, member: Member) -> None:
+    if command.epoch == LEAVE:
+        transition.remove([command.member_id])
+        return
+    now = transition.group.assignments[command.member_id]
+    transition.store(
+        Key.ASSIGNMENT, replace(now, epoch=AWAY, progress=Progress.STABLE, revoking={}), command.member_id
+    )
+    transition.renew(command.member_id, member, None)
+
+
+def _updated(member: Member, command: ConsumerHeartbeat) -> Member:
+    (names, pattern), timeout_ms = member.subscription, command.rebalance_timeout_ms
+    return Member(
+        member.instance_id,
+        command.rack_id or member.rack_id,
+        command.client_id,
+        command.client_host,
+        Subscription(
+            names if command.names is None else command.names,
+            pattern if command.pattern is None else command.pattern,
+        ),
+        member.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
+        command.assignor or member.assignor,
+    )

@@ -1,0 +1,105 @@
+"""Changes the type of a group while its members keep their partitions. Each change is one atomic batch."""
+
+from __future__ import annotations
+
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups import group as classic
+from rivven.groups.commands import JoinReply, Partitions, SyncReply
+from rivven.groups.consumer import embedded
+from rivven.groups.consumer.group import Assignment, Owned, Progress, TargetEpoch
+from rivven.groups.consumer.transition import Transition
+from rivven.groups.events import GroupMoved, GroupRemoved, GroupRested, Key
+from rivven.groups.offsets import CONSUMER
+from rivven.groups.settings import GROUP_BYTES_MAX
+
+PLAIN_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-sticky"})
+"""Their members need only partitions, even if their assignments carry more."""
+
+
+def upgrade(transition: Transition, old: classic.Group) -> None:
+    """Fill the transition's new group from a classic one, which may be empty."""
+    if old.members and not transition.settings.upgrades:
+        raise _stays("group.consumer.migration.policy forbids the change")
+    if old.members and old.protocol_type != CONSUMER:
+        raise _stays("its members are not consumers")
+    epoch = max(old.generation, 1)
+    # A rebalance may have been under way, so every member must reach a new epoch.
+    transition.store(Key.EPOCH, epoch + bool(old.members))
+    transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now_ms))
+    for member_id, member in old.members.items():
+        try:
+            converted, owned = embedded.read_member(member, transition.image)
+            assigned, user_data = embedded.read_assignment(member.assignment, transition.image)
+        except RivvenError as error:
+            raise _stays(error.message) from None
+        if user_data and old.protocol not in PLAIN_ASSIGNORS:
+            raise _stays("its members use an assignor of their own")
+        revoking = _since(unrevoked(owned, assigned), epoch)
+        progress = Progress.UNREVOKED if revoking else Progress.STABLE
+        transition.store(Key.MEMBER, converted, member_id)
+        transition.store(Key.TARGET, assigned, member_id)
+        transition.store(
+            Key.ASSIGNMENT, Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking), member_id
+        )
+        transition.renew(member_id, converted, None)
+    for event in transition.events:
+        transition.group.apply(event)
+    if old.protocol_type is not None:
+        transition.events.insert(0, GroupRemoved(old.group_id))
+    transition.volatile.append(GroupRested(old.group_id))
+    again = ErrorCode.REBALANCE_IN_PROGRESS
+    transition.replies += [
+        (t, JoinReply(again, member_id)) for member_id, t in old.joining.items() if t is not None
+    ]
+    transition.replies += [(t, SyncReply(again)) for t in old.syncing.values() if t is not None]
+
+
+def unrevoked(owned: Partitions, assigned: Partitions) -> Partitions:
+    """A cooperative member may still read partitions that its leader has just taken away."""
+    return {topic_id: indexes.difference(assigned.get(topic_id, ())) for topic_id, indexes in owned.items()}
+
+
+def downgrade(transition: Transition) -> bool:
+    """Make the group classic if all its members are, and return whether that happened.
+
+    It waits until they have the same epoch. That becomes the generation, so that no commit is refused.
+    """
+    group, settings = transition.group, transition.settings
+    if group.members and not (
+        settings.downgrades and group.classic_count == len(group.members) <= settings.max_size
+    ):
+        return False
+    if any(epoch != group.target.epoch for epoch, _ in group.stages):
+        return False
+    new = classic.Group(
+        group.group_id,
+        generation=group.target.epoch,
+        protocol_type=CONSUMER,
+        state_since_ms=group.target.since_ms,
+    )
+    for member_id, member in group.members.items():
+        assert member.classic is not None
+        assignment = embedded.write_assignment(group.assignments[member_id].assigned, transition.image)
+        who = member_id, member.instance_id, member.client_id, member.client_host
+        new.put(classic.Member(*who, member.rebalance_timeout_ms, *member.classic, assignment))
+        new.deadlines[member_id] = transition.now_ms + member.classic.session_timeout_ms
+    new.protocol, new.leader = new.select_protocol() if new.members else None, None
+    stored = new.stored()
+    if sum(len(member.subscription) + len(member.assignment) for member in stored.members) > GROUP_BYTES_MAX:
+        return False
+    transition.events += [*group.tombstones(), stored]
+    if new.members:
+        new.elect(transition.now_ms)
+        transition.volatile.append(GroupMoved(new))
+        transition.wakes.append(transition.now_ms)
+    return True
+
+
+def _since(partitions: Partitions, epoch: int) -> Owned:
+    return {
+        topic_id: dict.fromkeys(sorted(indexes), epoch) for topic_id, indexes in partitions.items() if indexes
+    }
+
+
+def _stays(reason: str) -> RivvenError:
+    return RivvenError(f"the group stays classic: {reason}", ErrorCode.GROUP_ID_NOT_FOUND)

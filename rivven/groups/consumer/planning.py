@@ -1,0 +1,97 @@
+"""Computes a group's targets outside the machine, in small steps, from a copy of its members."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import chain
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.groups.commands import Partitions
+from rivven.groups.consumer.assignors import ASSIGNORS, Pool, Steps
+from rivven.groups.consumer.group import Basis, ConsumerGroup
+
+TARGETS_AT_ONCE = 300
+"""Members and their topics in one command. Writing them takes a few milliseconds."""
+
+
+class SetTargets(Struct, frozen=True):
+    """A part of a plan. It is ignored if the group has been replaced or loaded again since."""
+
+    group: ConsumerGroup
+    epoch: int
+    targets: dict[str, Partitions]
+    basis: Basis | None = None
+    """Set in the last part, which starts the new epoch."""
+
+
+def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
+    return group.basis is None or group.basis[:2] != (group.changes, image.topics_version)
+
+
+class Plan:
+    def __init__(self, group: ConsumerGroup, image: MetadataImage, assignor: str) -> None:
+        self._group = group
+        self._assignor = ASSIGNORS[assignor]
+        self._view, self._version = image.view(), image.topics_version
+        self._members, self._targets = group.members.copy(), group.targets.copy()
+        self._resolved = group.resolved.copy()
+        self._epoch, self._target_epoch = group.epoch, group.target.epoch
+        self._changes, self._basis = group.changes, group.basis
+
+    def steps(self) -> Steps[list[SetTargets]]:
+        # A static member keeps its place in this order when it comes back with a new id.
+        ids = sorted(self._members, key=lambda member_id: self._members[member_id].instance_id or member_id)
+        pools, sizes_hash = yield from self._pools(ids)
+        basis = Basis(self._changes, self._version, sizes_hash)
+        if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
+            return [SetTargets(self._group, self._epoch, {}, basis)]  # Only other topics have changed.
+        before = [self._targets.get(member_id, {}) for member_id in ids]
+        after = yield from self._assignor(pools, before)
+        parts, epoch, size = [], self._epoch, 0
+        changed: dict[str, Partitions] = {}
+        for member_id, old, new in zip(ids, before, after, strict=True):
+            if new != old:
+                changed[member_id], epoch = new, max(epoch, self._target_epoch + 1)
+                size += 1 + len(new)
+            if size >= TARGETS_AT_ONCE:
+                parts.append(SetTargets(self._group, epoch, changed))
+                changed, size = {}, 0
+            yield
+        return [*parts, SetTargets(self._group, epoch, changed, basis)]
+
+    def _pools(self, ids: list[str]) -> Steps[tuple[list[Pool], int]]:
+        alike = defaultdict(list)
+        for position, member_id in enumerate(ids):
+            alike[self._topics_of(member_id)].append(position)
+            yield
+        subscriptions = defaultdict(list)
+        for names in alike:
+            for name in names:
+                if name in self._view.topics:
+                    subscriptions[name].append(names)
+                yield
+        pooled: defaultdict[tuple[frozenset[str], ...], dict[UUID, int]] = defaultdict(dict)
+        sizes_hash = 0
+        for name in sorted(subscriptions):
+            topic = self._view.topics[name]
+            pooled[tuple(subscriptions[name])][topic.topic_id] = topic.partitions
+            sizes_hash = hash((sizes_hash, topic.topic_id, topic.partitions))
+            yield
+        pools = []
+        for shared, sizes in pooled.items():
+            pools.append(Pool(sizes, sorted(chain.from_iterable(alike[names] for names in shared))))
+            yield
+        return pools, sizes_hash
+
+    def _topics_of(self, member_id: str) -> frozenset[str]:
+        if member_id in self._resolved:
+            return self._resolved[member_id].topics
+        names, pattern = self._members[member_id].subscription
+        if not pattern:
+            return names
+        # Its rights are unknown until its next request, so its pattern stands for the topics it has.
+        topics = map(self._view.topics_by_id.get, self._targets.get(member_id, ()))
+        return names.union(topic.name for topic in topics if topic is not None)

@@ -1,0 +1,78 @@
+"""How one member gets from what it holds to its target: it revokes first, and then takes what is free.
+
+These rules alone keep a partition from having two owners. They hold for any targets, even overlapping ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from uuid import UUID
+
+from rivven.groups.commands import Partitions
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, Owned, Progress
+
+
+def reconcile(
+    group: ConsumerGroup, member_id: str, reported: Partitions | None, visible: Callable[[UUID], bool]
+) -> Assignment:
+    """The member's next assignment. `reported` is what it says it owns, or None if it does not say."""
+    now, epoch = group.assignments[member_id], group.target.epoch
+    if (now.epoch == epoch and now.progress is Progress.STABLE) or still_owns(reported, now.revoking):
+        return now
+    target = group.targets.get(member_id, {})
+    kept: dict[UUID, dict[int, int]] = {}
+    revoking: dict[UUID, dict[int, int]] = {}
+    for topic_id, partitions in now.assigned.items():
+        # Partitions are taken away only on the way to a new epoch, which fences later commits for them.
+        wanted = target.get(topic_id, ()) if now.epoch < epoch else partitions
+        if staying := {index: since for index, since in partitions.items() if index in wanted}:
+            kept[topic_id] = staying
+        if len(staying) < len(partitions):
+            revoking[topic_id] = {index: since for index, since in partitions.items() if index not in wanted}
+    if still_owns(reported, revoking):
+        # The epoch stays, so what the member revoked before is not fenced yet and cannot be given to others.
+        for topic_id, partitions in now.revoking.items():
+            revoking.setdefault(topic_id, {}).update(partitions)
+        return Assignment(now.epoch, now.previous_epoch, Progress.UNREVOKED, kept, revoking)
+    progress = Progress.STABLE
+    for topic_id, indexes in target.items():
+        missing = indexes.difference(kept.get(topic_id, ()))
+        if missing and visible(topic_id) and (taken := free(group, now, topic_id, missing)):
+            kept.setdefault(topic_id, {}).update(dict.fromkeys(taken, epoch))
+            missing = missing.difference(taken)
+        if missing:
+            progress = Progress.UNRELEASED
+    return Assignment(epoch, now.previous_epoch if now.epoch == epoch else now.epoch, progress, kept)
+
+
+def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
+    if reported is None:
+        return bool(revoking)
+    return any(
+        not indexes.keys().isdisjoint(reported.get(topic_id, ())) for topic_id, indexes in revoking.items()
+    )
+
+
+def free(group: ConsumerGroup, own: Assignment, topic_id: UUID, indexes: frozenset[int]) -> list[int]:
+    """The partitions that no other member holds."""
+    holders, revoked = group.holders.get(topic_id), own.revoking.get(topic_id, ())
+    return sorted(index for index in indexes if not holders or holders[index] == int(index in revoked))
+
+
+def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bool:
+    """Whether a heartbeat's epoch is good. The previous one is, if only the last answer was lost."""
+    if epoch == now.epoch:
+        return True
+    if reported is None or not epoch == now.previous_epoch < now.epoch:
+        return False
+    return all(
+        indexes <= {*now.assigned.get(topic_id, ()), *now.revoking.get(topic_id, ())}
+        for topic_id, indexes in reported.items()
+    )
+
+
+def held_since(now: Assignment, topic_id: UUID, partition: int, epoch: int) -> bool:
+    """Whether the member has held the partition from that epoch until now."""
+    return any(
+        owned.get(topic_id, {}).get(partition, epoch + 1) <= epoch for owned in (now.assigned, now.revoking)
+    )

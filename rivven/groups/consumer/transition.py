@@ -1,0 +1,137 @@
+"""One decision about a group: the steps that members of both protocols share, and the events they make.
+
+The group is not copied, because it may be large. So no step sees the events of an earlier one, and a request
+that changes its member is decided in two commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import MemberRequest, Partitions, Resolved, Subscription, Unassigned
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member, TargetEpoch
+from rivven.groups.consumer.planning import outdated
+from rivven.groups.consumer.reconciling import reconcile
+from rivven.groups.events import ConsumerStored, Key
+from rivven.groups.settings import GroupSettings
+
+
+class MemberSeen(Struct, frozen=True):
+    """Volatile: the member is removed at `deadline`, unless it is seen again."""
+
+    group_id: str
+    member_id: str
+    deadline: int
+    duty: int | None
+    resolved: Resolved | None
+
+
+class Transition:
+    """A refusal is raised as RivvenError, and then nothing changes."""
+
+    def __init__(
+        self, group: ConsumerGroup, settings: GroupSettings, image: MetadataImage, now_ms: int
+    ) -> None:
+        self.group = group
+        self.settings = settings
+        self.image = image
+        self.now_ms = now_ms
+        self.events: list[Any] = []
+        self.volatile: list[Any] = []
+        self.replies: list[tuple[int, Any]] = []
+        self.wakes: list[int] = []
+        self._resolved: Resolved | None = None
+
+    def store(self, key: Key, value: Any, member_id: str = "") -> None:
+        if self.group.stored[key].get(member_id) != value:
+            self.events.append(ConsumerStored(self.group.group_id, key, member_id, value))
+
+    def setting(self, name: str) -> int:
+        return self.image.of(GroupConfigs).value(self.group.group_id, name, self.image.broker.static)
+
+    def member(self, member_id: str, instance_id: str | None) -> Member:
+        """The member, if it is one and still owns its instance id."""
+        owner = member_id if instance_id is None else self.group.static_member(instance_id)
+        if owner not in self.group.members:
+            raise unknown_member()
+        if owner != member_id:
+            raise RivvenError("another member has this instance id", ErrorCode.FENCED_INSTANCE_ID)
+        return self.group.members[member_id]
+
+    def admit(
+        self, request: MemberRequest, member_id: str, member: Member
+    ) -> Subscription | Unassigned | None:
+        """Store the member as it is now. Returns what must be done before it can be answered, if anything."""
+        group, known = self.group, self.group.resolved.get(member_id)
+        former_id = group.static_member(member.instance_id) or member_id
+        former = group.members.get(former_id)
+        if former is None and len(group.members) >= self.settings.consumer_max_size:
+            raise RivvenError("the group is full", ErrorCode.GROUP_MAX_SIZE_REACHED)
+        resolved = self._resolved = request.resolved or known
+        if resolved is None or (resolved.rights, resolved.subscription) != (
+            request.rights,
+            member.subscription,
+        ):
+            return member.subscription
+        if former_id != member_id:
+            self._drop(former_id)
+        self.store(Key.MEMBER, member, member_id)
+        if member_id not in group.members:
+            # A static member takes over the partitions of its former self.
+            inherited = group.assignments.get(former_id, Assignment())
+            self.store(Key.TARGET, group.targets.get(former_id), member_id)
+            self.store(Key.ASSIGNMENT, replace(inherited, epoch=0, previous_epoch=0), member_id)
+        if not member.wants_same(former):
+            self.store(Key.EPOCH, group.epoch + 1)
+        changed = self.events or not resolved.same_topics(known)
+        if changed or (not request.assigned and outdated(group, self.image)):
+            self.renew(member_id, member, group.duties.get(member_id))
+            return Unassigned(request.command)
+        return None
+
+    def reconcile(self, member_id: str, reported: Partitions | None) -> Assignment:
+        assignment = reconcile(self.group, member_id, reported, self._visible)
+        self.store(Key.ASSIGNMENT, assignment, member_id)
+        return assignment
+
+    def shown(self, assignment: Assignment) -> dict[UUID, list[int]]:
+        """The assigned partitions, without topics that the admitted member may not describe."""
+        return {key: sorted(indexes) for key, indexes in assignment.assigned.items() if self._visible(key)}
+
+    def _visible(self, topic_id: UUID) -> bool:
+        assert self._resolved is not None
+        topic = self.image.topics_by_id.get(topic_id)
+        return topic is not None and topic.name in self._resolved.topics
+
+    def renew(self, member_id: str, member: Member, duty: int | None) -> None:
+        classic = member.classic
+        session_ms = classic.session_timeout_ms if classic else self.setting("consumer.session.timeout.ms")
+        deadline = self.now_ms + session_ms if duty is None else min(self.now_ms + session_ms, duty)
+        self.volatile.append(MemberSeen(self.group.group_id, member_id, deadline, duty, self._resolved))
+        self.wakes.append(deadline)
+
+    def remove(self, member_ids: Collection[str]) -> None:
+        if not member_ids:
+            return
+        for member_id in member_ids:
+            self._drop(member_id)
+        self.store(Key.EPOCH, self.group.epoch + 1)
+        if len(member_ids) == len(self.group.members):
+            # The retention of the group's offsets counts from this time.
+            self.store(Key.TARGET_EPOCH, TargetEpoch(self.group.epoch + 1, self.now_ms))
+
+    def _drop(self, member_id: str) -> None:
+        for key in (Key.ASSIGNMENT, Key.TARGET, Key.MEMBER):
+            self.store(key, None, member_id)
+
+
+def unknown_member() -> RivvenError:
+    return RivvenError("the group has no such member", ErrorCode.UNKNOWN_MEMBER_ID)

@@ -1,0 +1,34 @@
+"""A group of the new protocol outlives its coordinator."""
+
+import pytest
+
+from tests.cluster.served import coordinator, in_racks
+from tests.conformance.member import Member, configure, described
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def test_the_next_coordinator_finishes_a_revocation(tmp_path):
+    with in_racks(tmp_path) as cluster:
+        name = cluster.create_topic(replicas=[(1, 2, 3), (2, 3, 1)])
+        for node in (1, 2, 3):  # Two of them forward the change.
+            with cluster.client(node) as client:
+                assert configure(client, name, heartbeat_interval=6_000 + node) == 0
+        own = coordinator(cluster, name)
+        with cluster.client(own) as client:
+            first, second = Member(client, name, name), Member(client, name, subscribed_topic_regex=name)
+            assert first.join() == second.join() == first.beat() == 0
+            assert first.commit(*first.assigned, 0, first.epoch) == 0
+            before = described(client, name)
+        cluster[own].kill()
+        cluster.until(lambda: coordinator(cluster, name) != own, "another coordinator")
+        with cluster.client(coordinator(cluster, name)) as client:
+            first.client = second.client = client
+            assert (second.beat(), second.partitions, described(client, name)) == (0, [], before)
+            assert first.acknowledge() == second.beat() == 0
+            assert (first.partitions, second.partitions, first.answer.heartbeat_interval_ms) == (
+                [0],
+                [1],
+                6_003,
+            )
+            assert second.offsets(second.epoch).topics[0].partitions[0].committed_offset == 7

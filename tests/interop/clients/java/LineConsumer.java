@@ -1,0 +1,47 @@
+import java.io.FileReader;
+import java.time.Duration;
+import java.util.List;
+import java.util.Properties;
+import java.util.concurrent.CompletableFuture;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.SubscriptionPattern;
+import org.apache.kafka.common.serialization.StringDeserializer;
+
+/**
+ * Prints values until SIGTERM. Its arguments are a file of properties, the name of the topic and group, and a
+ * mode: a classic assignor, or "" or "pattern" for the new protocol.
+ */
+public class LineConsumer {
+    static volatile boolean stopping;
+
+    public static void main(String[] arguments) throws Exception {
+        String name = arguments[1], mode = arguments[2];
+        var settings = new Properties();
+        settings.load(new FileReader(arguments[0]));
+        settings.put("group.id", name);
+        settings.put("auto.offset.reset", "earliest");
+        if (mode.endsWith("Assignor")) {
+            settings.put("partition.assignment.strategy", "org.apache.kafka.clients.consumer." + mode);
+            settings.put("heartbeat.interval.ms", "200");
+        } else {
+            settings.put("group.protocol", "consumer");
+        }
+        var closed = new CompletableFuture<Void>();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+            stopping = true;
+            closed.join();
+        }));
+        try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
+            if (mode.equals("pattern")) {
+                consumer.subscribe(new SubscriptionPattern(name + ".*"));
+            } else {
+                consumer.subscribe(List.of(name));
+            }
+            while (!stopping) {
+                consumer.poll(Duration.ofMillis(100)).forEach(record -> System.out.println(record.value()));
+            }
+        } finally {
+            closed.complete(null);
+        }
+    }
+}

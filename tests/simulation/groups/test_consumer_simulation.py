@@ -1,0 +1,54 @@
+"""Seeded histories of a group that migrates between the protocols. `consumer_world` says what must hold."""
+
+from collections import Counter
+
+import pytest
+
+from rivven.groups.consumer import groups, migration, planning, reconciling
+from rivven.groups.consumer.transition import Transition
+from rivven.groups.group import Group
+from tests.simulation.groups.consumer_world import World
+
+
+@pytest.fixture(autouse=True)
+def _plans_have_several_parts(monkeypatch):
+    monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
+
+
+def run(seeds):
+    seen = Counter()
+    for seed in seeds:
+        print(f"seed {seed}")
+        world = World(seed)
+        for _ in range(1_200):
+            world.step()
+        world.converge()
+        world.check_replay()
+        seen += world.seen
+    return seen
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("first", range(0, 1_200, 30))
+def test_histories(first):
+    seen = run(range(first, first + 30))
+    assert min(seen["upgrades"], seen["downgrades"]) >= 3 and seen["partitions"] > 1_000, seen
+
+
+RULES = {
+    "wait for the release": (reconciling, "free", lambda *given: sorted(given[-1]), "two owners"),
+    "revoke first": (reconciling, "still_owns", lambda *_: False, "two owners"),
+    "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
+    "hide topics": (Transition, "_visible", lambda *_: True, "a hidden topic"),
+    "carry revocations over": (migration, "unrevoked", lambda *_: {}, "two owners"),
+    "elect after a downgrade": (Group, "elect", lambda *_: None, "no convergence"),
+}
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rule", RULES)
+def test_a_rule_that_is_switched_off_is_missed(monkeypatch, rule):
+    owner, name, instead, complaint = RULES[rule]
+    monkeypatch.setattr(owner, name, instead)
+    with pytest.raises(AssertionError, match=complaint):
+        run(range(2_000))

@@ -1,0 +1,137 @@
+"""The assignors, and the rules of the new protocol that need a clock, other settings or many members."""
+
+import asyncio
+import random
+from uuid import UUID
+
+import pytest
+
+from rivven.clock import SystemClock
+from rivven.cluster.metadata.topics import TopicCreated
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.groups import commands as c
+from rivven.groups.consumer.assignors import Pool, by_range, uniform
+from rivven.groups.consumer.planning import TARGETS_AT_ONCE
+from rivven.groups.groups import GroupMachine
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.settings import GroupSettings
+from tests.simulation.groups.consumer_world import World, finish, flat, new_image, subscription
+from tests.unit.groups.store import MemoryStore
+
+A, B = UUID(int=1), UUID(int=2)
+NAMES = frozenset("a")
+
+
+@pytest.mark.parametrize("assignor", [uniform, by_range])
+def test_every_partition_goes_to_one_subscriber_and_stays(assignor):
+    luck, targets = random.Random(1), [{}] * 6
+    for _ in range(200):
+        pools = [
+            Pool(
+                {UUID(int=n): luck.randint(1, 12) for n in (first, first + 1)},
+                luck.sample(range(6), luck.randint(1, 6)),
+            )
+            for first in (0, 2, 4)
+        ]
+        targets = finish(assignor(pools, targets))
+        loads = [len(flat(target)) for target in targets]
+        assert sum(loads) == sum(sum(pool.sizes.values()) for pool in pools)
+        assert finish(assignor(pools, targets)) == targets
+        for sizes, members in pools:
+            for key, size in sizes.items():
+                assert sorted(index for each in members for index in targets[each].get(key, ())) == list(
+                    range(size)
+                )
+                most = max(loads[each] for each in members if key in targets[each])
+                assert assignor is by_range or most - min(loads[each] for each in members) <= 1
+
+
+def test_uniform_moves_only_a_newcomers_share_and_range_splits_topics_alike():
+    before = finish(uniform([Pool({A: 6, B: 6}, range(2))], [{}] * 2))
+    *after, new = finish(uniform([Pool({A: 6, B: 6}, range(3))], [*before, {}]))
+    assert all(flat(now) < flat(old) for now, old in zip(after, before, strict=True))
+    assert len(new[A]) == len(new[B]) == 2
+    assert finish(by_range([Pool({A: 3, B: 3}, range(2))], before)) == [
+        {A: {0, 1}, B: {0, 1}},
+        {A: {2}, B: {2}},
+    ]
+
+
+def join(member_id):
+    return c.ConsumerHeartbeat("g", member_id, 0, "", "", rebalance_timeout_ms=1, names=NAMES, owned={})
+
+
+async def test_many_joins_share_their_plans_which_are_written_in_parts():
+    image, tasks, written = new_image(), Tasks(), []
+    image.apply(TopicCreated("a", A, 2_000, {}, False))
+    groups = GroupCoordinator(
+        1, lambda _: MemoryStore(), GroupSettings(), SystemClock(), tasks, bool, lambda: image
+    )
+    groups.start()
+    await groups.wait_loaded()
+    groups._shards[0].runner.on_commit.append(lambda events: written.append(len(events)))
+
+    async def joined(member_id):
+        request = c.MemberRequest(join(member_id), 0, c.Resolved(0, c.Subscription(NAMES), NAMES), True)
+        await groups.submit_to(0, request)
+        await groups.assign("g")
+        return (await groups.submit_to(0, request)).assignment
+
+    assignments = await asyncio.gather(*(joined(str(number)) for number in range(1_000)))
+    assert {len(each[A]) for each in assignments} == {2}
+    assert max(written) <= TARGETS_AT_ONCE and len(written) < 2_020
+    await groups.close()
+    await tasks.cancel_all()
+
+
+class Calm(World):
+    def __init__(self, **settings):
+        super().__init__(0)
+        self.faults = False
+        self.machine = GroupMachine(GroupSettings(initial_delay_ms=0, **settings), lambda: self.image)
+
+    def decide(self, command, ticket):
+        super().decide(command, ticket)
+        self.settle(1)
+
+    def classic_join(self, assignor="range"):
+        protocols = ((assignor, subscription(NAMES)),)
+        return finish(self.ask(c.JoinGroup("g", "", "1", "", "", 9_000, 9_000, "consumer", protocols, "i")))
+
+
+def test_the_policy_forbids_an_upgrade_and_so_does_an_assignors_own_data():
+    for world, data, reason in (
+        (Calm(upgrades=False), b"", "policy"),
+        (Calm(), bytes(9) + b"\1x", "their own"),
+    ):
+        world.classic_join("stream")
+        finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", data),))))
+        with pytest.raises(RivvenError, match=reason):
+            finish(world.ask(join("m")))
+        assert world.consumers is None
+
+
+@pytest.mark.parametrize("downgrades", [True, False])
+def test_the_policy_decides_about_a_downgrade(downgrades):
+    world = Calm(downgrades=downgrades)
+    finish(world.ask(join("m")))
+    generation = world.classic_join().generation
+    finish(world.submit(c.LeaveGroup("g", (("m", None),))))
+    assert finish(world.ask(c.Heartbeat("g", generation, "i-1"))).name == "REBALANCE_IN_PROGRESS"
+    assert (world.consumers is None) == downgrades
+
+
+def test_offsets_of_subscribed_topics_expire_only_after_the_group_is_empty():
+    world = Calm(retention_ms=100)
+
+    def expired_after(ms):
+        world.now += ms
+        return finish(world.submit(c.ExpireOffsets(("g",))))
+
+    finish(world.submit(c.CommitOffsets("g", tuple(c.OffsetToCommit(name, 0, 1, 0, "") for name in "ab"))))
+    finish(world.ask(join("m")))
+    assert (expired_after(100), list(world.machine.offsets["g"])) == (1, ["a"])
+    finish(world.submit(c.LeaveGroup("g", (("m", None),))))
+    assert (expired_after(99), expired_after(1)) == (0, 1)
+    assert not world.replayed().group_ids()
