@@ -126,7 +126,9 @@ class MetadataHandler:
     def _known(self, context: RequestContext, image: Topics, item: Any) -> Any:
         """The requested topic, an error entry, or None if the topic may still be created."""
         access = context.access
-        if item.name is None:
+        # Java leaves the name empty, not null, when it asks by id.
+        by_id = context.api_version >= IDS_SINCE and item.topic_id != NULL_UUID
+        if item.name is None or (by_id and not item.name):
             topic = image.topics_by_id.get(item.topic_id) if item.topic_id != NULL_UUID else None
             if topic is None or not access.allowed(Operation.DESCRIBE, ResourceType.TOPIC, topic.name):
                 return _Topic(error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=item.topic_id)

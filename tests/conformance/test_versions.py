@@ -95,8 +95,9 @@ def test_metadata_of_everything_and_of_nothing(admin: Client, names: Names, vers
 
 
 @pytest.mark.parametrize("version", [12, 13])
-def test_metadata_by_topic_id(admin: Client, names: Names, version: int) -> None:
-    asked = m.MetadataRequest.MetadataRequestTopic(name=None, topic_id=names.topic_id)
+@pytest.mark.parametrize("name", [None, ""])
+def test_metadata_by_topic_id(admin: Client, names: Names, version: int, name: str | None) -> None:
+    asked = m.MetadataRequest.MetadataRequestTopic(name=name, topic_id=names.topic_id)
     (topic,) = admin.call(ApiKey.METADATA, version, m.MetadataRequest(topics=[asked])).topics
     assert (topic.error_code, topic.name) == (0, names.topic)
 
