@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.group_members import Members
+from rivven.api.groups import random_id
 from rivven.api.rules import Require, Rule, Split
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.core.turns import this_turn
@@ -41,14 +42,15 @@ DESCRIBE_RULES: tuple[Rule, ...] = (Split(Operation.DESCRIBE, ResourceType.GROUP
 class ConsumerGroupHandlers:
     """Both APIs also need Describe on every topic that they name."""
 
-    def __init__(self, coordinator: GroupCoordinator) -> None:
+    def __init__(self, coordinator: GroupCoordinator, fresh_id: Callable[[], str] = random_id) -> None:
+        self._fresh_id = fresh_id
         self._coordinator = coordinator
         self._members = Members(coordinator)
 
     async def heartbeat(self, context: RequestContext, request: Any) -> Any:
         member_id = request.member_id
         if not member_id and context.api_version == 0 and request.member_epoch == 0:
-            member_id = str(uuid.uuid4())
+            member_id = self._fresh_id()
         try:
             check_level(self._coordinator.image().nodes)
             command = ConsumerHeartbeat(

@@ -167,12 +167,14 @@ class FindCoordinatorHandler:
         return _Coordinator(key=key, node_id=node_id, host=found.host, port=found.port, error_message="")
 
 
+def random_id() -> str:
+    return str(uuid.uuid4())
+
+
 class GroupHandlers:
     """Handles JoinGroup 0-9, Heartbeat 0-4, LeaveGroup 0-5 and SyncGroup 0-5."""
 
-    def __init__(
-        self, coordinator: GroupCoordinator, fresh_id: Callable[[], str] = lambda: str(uuid.uuid4())
-    ) -> None:
+    def __init__(self, coordinator: GroupCoordinator, fresh_id: Callable[[], str] = random_id) -> None:
         self._coordinator = coordinator
         self._members = Members(coordinator)
         self._fresh_id = fresh_id
