@@ -69,6 +69,8 @@ class Connection:
         self._down_since: float | None = None
         self._down_reason: ClientFailed | None = None
         self._admin: AdminClient | None = None
+        self._stuck = False
+        """After an outage, librdkafka can keep a coordinator that it has given up, and then asks nobody."""
 
     @property
     def timeout_s(self) -> float:
@@ -91,14 +93,14 @@ class Connection:
         """Before a call of a long-lived program: forget past outages, and take up changed certificates."""
         if (admin := self._admin) is not None:
             admin.poll(0)
-        if self._watched.changed() or self._fatal is not None:
+        if self._watched.changed() or self._fatal is not None or self._stuck:
             self._watched.taken()
             self.close()
         self.accepted()
 
     def close(self) -> None:
         """Let go of the administration client; the next use makes another."""
-        self._admin = None
+        self._admin, self._stuck = None, False
 
     def producer(self, settings: Mapping[str, Any] | None = None) -> Producer:
         """A producer: idempotent, waits for every replica."""
@@ -205,6 +207,7 @@ class Connection:
 
     def _better(self, failure: ClientFailed) -> ClientFailed:
         """The collected cause, when the failure itself only says that time ran out."""
+        self._stuck |= failure.kind is FailureKind.TIMEOUT and self._down_reason is not None
         if self._fatal is not None:
             return self._fatal
         if failure.kind in (FailureKind.TIMEOUT, FailureKind.UNREACHABLE) and self._down_since is not None:

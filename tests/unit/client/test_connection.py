@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,19 @@ def test_no_slice_is_longer_than_the_timeout() -> None:
     silent = Silent(2, "answer")
     assert connection(0.3).call(silent) == "answer"
     assert silent.slices == [0.2, 0.3]
+
+
+def test_a_client_that_times_out_after_an_outage_is_replaced() -> None:
+    connected, unanswered = connection(), Future()
+    unanswered.set_exception(KafkaException(KafkaError(KafkaError._TIMED_OUT)))
+    first = connected.admin()
+    connected._failed(KafkaError(KafkaError._ALL_BROKERS_DOWN))
+    connected.refresh()
+    assert connected.admin() is first
+    with pytest.raises(ClientFailed):
+        connected.result(unanswered)
+    connected.refresh()
+    assert connected.admin() is not first
 
 
 def test_another_error_is_not_waited_for() -> None:
