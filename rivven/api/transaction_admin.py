@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.listing import visible_names
+from rivven.api.listing import matching_names, visible_names
 from rivven.api.rules import Filter, Require, Split
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
@@ -137,6 +137,10 @@ class TransactionAdminHandlers:
                 for known in wanted
                 if known.transactional_id in names
             ]
+        if request.transactional_id_pattern:
+            listed = {entry.transactional_id: entry for entry in response.transaction_states}
+            matching = await matching_names(request.transactional_id_pattern, listed)
+            response.transaction_states = [listed[name] for name in matching]
         return response
 
 

@@ -38,6 +38,7 @@ from rivven.telemetry import Metrics
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain
+from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.cluster.change_feed import ChangeFeed
@@ -100,6 +101,7 @@ class Administration:
         metadata: MetadataService,
         membership: Membership | None,
         sessions: Sessions,
+        transactions: Transactions,
         auditing: Auditing,
         network: Network,
         tls: TlsMaterial,
@@ -134,6 +136,7 @@ class Administration:
             chain=chain,
             roles=roles,
             sessions=sessions,
+            transactions=transactions,
             authentication=authentication.services,
             tokens=tokens,
             scram_iterations=self._config.auth.scram.iterations,

@@ -263,10 +263,12 @@ class Broker:
             roles=roles,
         )
         SessionsFollowMetadata(self._sessions, metadata, self._clock)
+        assert self._transactions is not None
         kafka = self._serve_kafka(metadata, replicas, groups, authentication, tokens, admission, chain)
         links = self._cluster.links if self._cluster else None
         self._administration.open(
             console=ConsoleParts(config, kafka, links, self._sessions, self._auditing, self._tls),
+            transactions=self._transactions,
             admission=admission,
             authentication=authentication,
             tokens=tokens.service,

@@ -143,7 +143,7 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.DESCRIBE_PRODUCERS: _api(0, 0, 0),
     ApiKey.UNREGISTER_BROKER: _api(0, 0, 0),
     ApiKey.DESCRIBE_TRANSACTIONS: _api(0, 0, 0),
-    ApiKey.LIST_TRANSACTIONS: _api(0, 1, 0),
+    ApiKey.LIST_TRANSACTIONS: _api(0, 2, 0),
     ApiKey.CONSUMER_GROUP_HEARTBEAT: _api(0, 1, 0),
     ApiKey.CONSUMER_GROUP_DESCRIBE: _api(0, 1, 0),
     ApiKey.LIST_CONFIG_RESOURCES: _api(0, 1, 0),

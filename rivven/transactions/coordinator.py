@@ -26,6 +26,7 @@ from rivven.transactions.machine import (
 )
 from rivven.transactions.markers import Markers
 from rivven.transactions.state import (
+    AbortTransaction,
     AddPartitions,
     EndTransaction,
     InitProducer,
@@ -43,7 +44,7 @@ _Shard = Shard[TransactionMachine]
 class TransactionCoordinator(Coordinator[TransactionMachine]):
     topic = TRANSACTION_TOPIC
     contents = "transactions"
-    writers = (InitProducer, AddPartitions, EndTransaction)
+    writers = (InitProducer, AddPartitions, EndTransaction, AbortTransaction)
     refusals = (Refused,)
 
     def __init__(
@@ -71,7 +72,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         except StillEnding:
             await self._wait_ended(command.transactional_id)
             reply = await self._with_fresh_id(command)
-        if isinstance(command, EndTransaction):
+        if isinstance(command, EndTransaction | AbortTransaction):
             await self._wait_ended(command.transactional_id)
         return reply
 

@@ -22,6 +22,7 @@ from rivven.transactions.state import (
     FINAL_EPOCH,
     NO_ID,
     NOBODY,
+    AbortTransaction,
     AddPartitions,
     DescribeTransaction,
     EndTransaction,
@@ -76,7 +77,6 @@ class TransactionMachine:
         self._settings = settings
         self.by_id: dict[str, Transaction] = {}
         self.open: dict[str, Transaction] = {}
-        """Those that are ongoing or ending."""
         self._timers = Timers[str]()
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
@@ -97,7 +97,7 @@ class TransactionMachine:
             self._timers.set(key, None)
             return
         self.by_id[key] = event
-        if event.state is State.ONGOING or event.ending:
+        if event.open:
             self.open[key] = event
         self._timers.set(key, self._deadline(event))
 
@@ -123,10 +123,14 @@ class TransactionMachine:
             if not 0 < command.timeout_ms <= self._settings.timeout_max_ms:
                 raise Refused("the timeout is out of range", ErrorCode.INVALID_TRANSACTION_TIMEOUT)
             return self._create(command, now_ms) if known is None else _init(command, known)
-        if isinstance(command, DescribeTransaction):
+        if isinstance(command, DescribeTransaction | AbortTransaction):
             if known is None:
                 raise Refused("there is no such transactional id", ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
-            return None, known
+            if isinstance(command, DescribeTransaction):
+                return None, known
+            if known.state is not State.ONGOING:
+                raise _wrong_state(known)
+            return _fenced(known, NOBODY), None
         ids = () if known is None else (known.producer.id, known.former.id, known.next_id)
         if known is None or command.producer.id < 0 or command.producer.id not in ids:
             raise Refused(
@@ -145,9 +149,7 @@ class TransactionMachine:
         if len(self.by_id) >= self._settings.ids_max:
             raise Refused("there are too many transactional ids", ErrorCode.POLICY_VIOLATION)
         producer = _fresh(command)
-        return Transaction(
-            command.transactional_id, producer, command.timeout_ms, now_ms, former=command.producer
-        ), producer
+        return Transaction(command.transactional_id, producer, command.timeout_ms, now_ms), producer
 
     def _deadline(self, known: Transaction) -> int | None:
         if known.state is State.ONGOING:

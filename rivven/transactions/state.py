@@ -52,6 +52,10 @@ class Transaction(Struct, frozen=True, gc=False):
         return self.state is State.PREPARE_COMMIT or self.state is State.PREPARE_ABORT
 
     @property
+    def open(self) -> bool:
+        return self.state is State.ONGOING or self.ending
+
+    @property
     def commits(self) -> bool:
         return self.state is State.PREPARE_COMMIT or self.state is State.COMPLETE_COMMIT
 
@@ -97,6 +101,12 @@ class EndTransaction(Struct, frozen=True):
     commit: bool
     version: int = 1
     fresh_id: int = NO_ID
+
+
+class AbortTransaction(Struct, frozen=True):
+    """An operator aborts an ongoing transaction, and fences its producer."""
+
+    transactional_id: str
 
 
 class MarkersWritten(Struct, frozen=True):

@@ -18,6 +18,7 @@ from tests.conformance.transactional import (
     until,
     worst,
 )
+from tests.interop.test_cli_dry_run import Cli
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 
@@ -122,3 +123,16 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
             assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
             assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
             assert (features()["group.version"], member.join()) == (1, 0)
+
+
+@pytest.mark.nightly
+def test_the_command_finds_the_coordinator(cluster, tmp_path):
+    name = fresh()
+    other = cluster[coordinator_of(cluster, name) % 3 + 1]
+    command = Cli(cluster.connection(), other.admin_url(), tmp_path / "admin")
+    with cluster.client(coordinator_of(cluster, name)) as client:
+        producer = Transactional(client, name)
+        assert producer.init() == producer.add_offsets(name) == 0
+    until(lambda: name in command("transaction", "list").stdout)
+    command.json("transaction", "abort", name, "--yes")
+    assert command.json("transaction", "describe", name)["producer_epoch"] == 1

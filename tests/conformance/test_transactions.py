@@ -103,6 +103,8 @@ def test_a_producer_goes_on_with_a_higher_epoch_even_if_it_asks_twice(either):
     producer, _ = begun(either)
     again = copy.copy(producer)
     assert (producer.init(), again.init(), producer.epoch, again.epoch) == (0, 0, 1, 1)
+    name, claimed = fresh(), (1 << 40, 0)
+    assert [Transactional(either, name, producer=claimed).init() for _ in range(2)] == [0, E.PRODUCER_FENCED]
 
 
 def test_a_partition_that_was_not_added_takes_nothing(either):
@@ -137,11 +139,16 @@ def test_listing_with_filters(either):
     assert producer.add(topic) == 0
 
     def listed(**filters):
-        answer = settled(either, 1, m.ListTransactionsRequest(producer_id_filters=[producer.id], **filters))
+        answer = settled(either, 2, m.ListTransactionsRequest(producer_id_filters=[producer.id], **filters))
         return [entry.transactional_id for entry in answer.transaction_states] + answer.unknown_state_filters
 
     assert listed(state_filters=["Ongoing", "Odd"]) == [producer.name, "Odd"]
     assert listed(state_filters=["Empty"]) == listed(duration_filter=3_600_000) == []
+    assert [listed(transactional_id_pattern=each) for each in ("tx-.*", "tx-")] == [[producer.name], []]
+    assert (
+        worst(settled(either, 2, m.ListTransactionsRequest(transactional_id_pattern="(")))
+        == E.INVALID_REGULAR_EXPRESSION
+    )
 
 
 def test_a_deleted_topic_does_not_hold_up_the_end(either):

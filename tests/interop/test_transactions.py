@@ -4,15 +4,25 @@ Each commits "first", aborts "aborted", and leaves "zombie" open. Then a success
 zombie must fail to commit. The topic's name is also the transactional id and the group.
 """
 
+import shutil
+import subprocess
+from urllib.request import urlopen
+
 import aiokafka
 import confluent_kafka as confluent
 import kafka
 import pytest
 
+from rivven.errors import ErrorCode
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client
 from tests.conformance.encrypted import encryption
 from tests.conformance.transactional import Transactional, committed_values, stable_offset
+from tests.interop.programs import CLIENTS
+from tests.interop.test_cli_dry_run import Cli
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.trail import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -164,3 +174,49 @@ def test_kafkas_transactions_tool(java, login, wire, topic, tmp_path):
         f"--topic __transaction_state --from-beginning --max-messages {count} --formatter {formatter}",
     )
     assert f'"transactionPartitions":[{{"topic":"{topic}","partitionIds":[0]}}]' in stored
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+def test_franz_go(login, wire, topic):
+    if shutil.which("go") is None:
+        pytest.skip("go is not installed")
+    command = ["go", "run", ".", login.bootstrap, login.ca, login.account.user, topic]
+    done = subprocess.run(
+        command, cwd=CLIENTS / "go", input=login.account.password, capture_output=True, text=True, check=False
+    )
+    assert "PRODUCER_FENCED" in done.stdout, done.stdout + done.stderr
+    assert outcome(wire, topic) == (b"first second", -1)
+
+
+@pytest.mark.slow
+def test_our_own_command(encrypted, login, wire, topic, tmp_path):
+    producer, user = Transactional(wire, f"a/b {topic}"), wire.create_user()
+    name = producer.name
+    assert producer.init() == producer.send(topic, b"open") == 0
+    wire.allow(user.user, Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+    admin = Cli(login, encrypted.admin_url(), tmp_path / "admin")
+    viewer = Cli(login.as_user(user), encrypted.admin_url(), tmp_path / "viewer")
+    assert [(row["id"], row["state"]) for row in admin.json("transaction", "list")] == [(name, "Ongoing")]
+    assert f"{topic}-0" in admin("transaction", "describe", name).stdout
+    with urlopen("http://{}:{}/metrics".format(*encrypted.metrics_address())) as metrics:
+        assert b"\nrivven_transactions_open 1" in metrics.read()
+    assert viewer.json("transaction", "list") == []
+    wire.allow(user.user, Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, name)
+    assert viewer.json("transaction", "describe", name)["partitions"] == {}
+    assert viewer("transaction", "abort", name, "--yes").returncode == Exit.DENIED
+    assert "would abort" in admin("transaction", "abort", name, "--dry-run").stdout
+    assert admin.json("transaction", "abort", name, "--yes") == {"aborted": name}
+    producer.wait_for("CompleteAbort")
+    assert producer.end() == producer.init() == ErrorCode.PRODUCER_FENCED
+    wait_for(
+        encrypted,
+        lambda event: (
+            (event["event_type"], event["resource"]) == ("records_delete", f"transactional-id:{name}")
+        ),
+        2,
+    )
+    assert "CompleteAbort" in admin("transaction", "abort", name, "--yes").stderr
+    assert admin.json("transaction", "list") == []
+    assert name in admin("transaction", "list", "--all").stdout
+    assert admin("transaction", "describe", "missing").returncode == Exit.NOT_FOUND

@@ -20,6 +20,7 @@ from rivven.http.admin import (
     secrets,
     sessions,
     tokens,
+    transactions,
     users,
 )
 from rivven.http.admin.document import OpenApiDocument
@@ -38,6 +39,7 @@ def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route
         *cluster.routes(services.metadata, services.membership),
         *metadata.routes(services.metadata, services.changes),
         *sessions.routes(services.sessions),
+        *transactions.routes(services.transactions),
         *tokens.routes(services.tokens),
         *revocations.routes(services.metadata),
         *audit.routes(services.audit),

@@ -21,6 +21,7 @@ from rivven.keys.secrets import SecretService
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
+from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.audit.reading import EventFilter
@@ -70,6 +71,7 @@ class AdminServices(Struct, frozen=True):
     chain: AuthorizerChain
     roles: RoleDirectory
     sessions: Sessions
+    transactions: Transactions
     authentication: AuthenticationServices
     tokens: TokenService
     scram_iterations: int

@@ -170,6 +170,7 @@ class ListTransactionsRequest(Request, api=ApiKey.LIST_TRANSACTIONS):
     state_filters: list[str] = s.array("string")
     producer_id_filters: list[int] = s.array("i64", entity="producerId")
     duration_filter: int = s.i64("1+", default=-1)
+    transactional_id_pattern: str | None = s.string("2+", nullable="", default=None)
 
 
 class ListTransactionsResponse(Response, api=ApiKey.LIST_TRANSACTIONS):

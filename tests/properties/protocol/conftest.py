@@ -26,9 +26,9 @@ def _text(rng: random.Random) -> str:
 
 
 def _primitive(rng: random.Random, kind: str, name: str) -> Any:
-    if name == "error_code":
+    if name in ("error_code", "partition_error_code"):
         return rng.randint(-1, HIGHEST_ERROR_CODE)
-    if kind == "i64" and name.endswith("_timestamp_ms"):
+    if kind == "i64" and name.endswith(("_timestamp_ms", "_start_time_ms")):
         # The oracle refuses the -1 of an answer that failed; the golden bytes have one.
         return rng.randint(0, 2**30) * 1000
     if kind == "i64" and name.endswith("_ms"):

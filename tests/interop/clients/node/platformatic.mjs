@@ -163,7 +163,8 @@ const fails = (connection, { topic }) =>
   })
 
 async function transaction(connection, { topic }) {
-  const make = () => producerOf(connection, { transactionalId: topic, idempotent: true })
+  // Its default is producer 0 with epoch 0, which looks like a zombie.
+  const make = () => producerOf(connection, { transactionalId: topic, producerId: -1n, producerEpoch: -1, idempotent: true })
   const begin = async (producer, value) => {
     const open = await producer.beginTransaction()
     await open.send({ messages: [{ topic, value }] })

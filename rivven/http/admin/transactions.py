@@ -1,0 +1,116 @@
+"""Routes about the transactions that this node coordinates."""
+
+from __future__ import annotations
+
+import heapq
+from operator import attrgetter
+from typing import Any
+
+from pydantic import BaseModel, Field
+
+from rivven.api.listing import NAMES_AT_ONCE, visible_names
+from rivven.api.rules import Filter, Permission
+from rivven.core.turns import this_turn
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.transactions.service import Transactions
+from rivven.transactions.state import AbortTransaction, DescribeTransaction, Transaction, by_topic
+from rivven.types import Operation, ResourceType
+
+_KIND = ResourceType.TRANSACTIONAL_ID
+_name = attrgetter("transactional_id")
+
+
+class TransactionInfo(BaseModel):
+    """A transactional id and its latest transaction."""
+
+    id: str
+    state: str = Field(
+        description="Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort."
+    )
+    producer_id: int
+    producer_epoch: int
+    timeout_ms: int
+    open_for_ms: int | None = Field(description="Null if no transaction is open.")
+
+
+class TransactionDetails(TransactionInfo):
+    """The same with the partitions of an open transaction."""
+
+    partitions: dict[str, list[int]] = Field(description="By topic; only those that the caller may describe.")
+
+
+class TransactionQuery(PageQuery):
+    all: bool = Field(default=False, description="Also the ids without an open transaction.")
+
+
+def routes(transactions: Transactions) -> list[Route]:
+
+    async def listing(call: AdminRequest) -> Listing[TransactionInfo]:
+        query, first = call.query, list[Transaction]()
+        call.access.filter(Operation.DESCRIBE, _KIND, ())  # There may be nothing else to ask about.
+        async for some in this_turn().slices(await transactions.list_transactions(), NAMES_AT_ONCE):
+            wanted = {
+                _name(each): each for each in some if (query.all or each.open) and _name(each) > query.after
+            }
+            first += [wanted[name] for name in call.access.filter(Operation.DESCRIBE, _KIND, wanted)]
+            if len(first) > 2 * query.limit:
+                first = heapq.nsmallest(query.limit + 1, first, key=_name)
+        return page(first, _name, lambda known: _shown(known, call.now_ms), query)
+
+    async def submit(command: DescribeTransaction | AbortTransaction) -> Any:
+        if not transactions.in_use:
+            raise not_found("there is no such transactional id")
+        return await transactions.submit(command)
+
+    async def describe(call: AdminRequest) -> TransactionDetails:
+        known = await submit(DescribeTransaction(call.path["id"]))
+        topics = by_topic(known.partitions)
+        visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
+        partitions = {name: topics[name] for name in sorted(visible)}
+        return TransactionDetails(**dict(_shown(known, call.now_ms)), partitions=partitions)
+
+    async def abort(call: AdminRequest) -> None:
+        await submit(AbortTransaction(call.path["id"]))
+
+    return [
+        Route(
+            "GET",
+            "/v1/transactions",
+            Filter("describe on each transactional id"),
+            listing,
+            "The open transactions that this node coordinates",
+            Listing[TransactionInfo],
+            query=TransactionQuery,
+        ),
+        Route(
+            "GET",
+            "/v1/transactions/{id}",
+            Permission(Operation.DESCRIBE, _KIND, "{id}"),
+            describe,
+            "A transactional id; only its coordinator answers",
+            TransactionDetails,
+        ),
+        Route(
+            "POST",
+            "/v1/transactions/{id}/abort",
+            Permission(Operation.WRITE, _KIND, "{id}"),
+            abort,
+            "Abort an ongoing transaction at its coordinator, and fence its producer",
+            status=204,
+            audited="records_delete",
+            target="transactional-id:{id}",
+        ),
+    ]
+
+
+def _shown(known: Transaction, now_ms: int) -> TransactionInfo:
+    return TransactionInfo(
+        id=known.transactional_id,
+        state=known.state.value,
+        producer_id=known.producer.id,
+        producer_epoch=known.producer.epoch,
+        timeout_ms=known.timeout_ms,
+        open_for_ms=max(0, now_ms - known.started_ms) if known.open else None,
+    )

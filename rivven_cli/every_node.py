@@ -1,0 +1,91 @@
+"""Asks the Admin API of every node, about things of which each node knows only its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven_cli.session import Session
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.admin import AdminApi
+
+
+class EveryNode:
+    """`noun` is the plural in the path. Every method raises ClientFailed."""
+
+    def __init__(self, session: Session, noun: str) -> None:
+        self._noun = noun
+        self._session = session
+        self._down: list[int] = []
+        self._missed: ClientFailed | None = None
+
+    @cached_property
+    def _urls(self) -> dict[str, str | None]:
+        """The Admin API for each prefix, which is "NODE/" in a cluster. None stands for the profile's."""
+        found = self._session.admin.get("/v1/cluster")
+        if not found.get("clustered"):
+            return {"": None}
+        self._down = [
+            node["id"]
+            for node in found["nodes"]
+            if node["state"] == "down" and node["id"] != found["node_id"]
+        ]
+        running = {
+            f"{node['id']}/": node["admin"] for node in found["nodes"] if node["state"] in ("up", "silent")
+        }
+        return running | {f"{found['node_id']}/": None}
+
+    def _admin(self, prefix: str) -> AdminApi:
+        url = self._urls.get(prefix, "")
+        if url == "":
+            raise ClientFailed("no such node with an Admin API runs", FailureKind.NOT_FOUND)
+        return self._session.admin if url is None else self._session.admin_at(url)
+
+    def listings(self, **query: str) -> dict[str, list[dict[str, Any]]]:
+        """The lists of the nodes that answer, by prefix. `require_complete` reports the others."""
+        found = {}
+        for prefix, url in self._urls.items():
+            try:
+                found[prefix] = list(self._admin(prefix).listing(f"/v1/{self._noun}", query))
+            except ClientFailed as failure:
+                if url is None:
+                    raise
+                reason = f"the {self._noun} of node {prefix[:-1]} are missing: {failure.reason}"
+                self._missed = ClientFailed(reason, FailureKind.UNREACHABLE)
+        return found
+
+    def report_gaps(self) -> None:
+        """Like `require_complete`, but also warns of the nodes that were not asked."""
+        for node in self._down:
+            click.echo(
+                f"rivven: node {node} counts as down and was not asked. If it is only cut off, it may have"
+                f" {self._noun}: ask it with --admin-url.",
+                err=True,
+            )
+        self.require_complete()
+
+    def require_complete(self) -> None:
+        if self._missed is not None:
+            raise self._missed
+
+    def at_owner(self, ask: Callable[[AdminApi], Any]) -> Any:
+        """The answer of the one node that is responsible. The others say that they are unavailable."""
+        reasons = []
+        for prefix in self._urls:
+            try:
+                if self._urls[prefix] != "":
+                    return ask(self._admin(prefix))
+            except ClientFailed as failure:
+                if not prefix or failure.kind in (
+                    FailureKind.DENIED,
+                    FailureKind.NOT_FOUND,
+                    FailureKind.EXISTS,
+                ):
+                    raise
+                reasons.append(f"node {prefix[:-1]}: {failure.reason}")
+        raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE)

@@ -1,0 +1,78 @@
+"""Seeded histories of transactions: each is visible in all its partitions or in none, and none hangs."""
+
+import os
+from functools import partial
+
+import pytest
+
+from rivven.log.producers import Producers
+from rivven.transactions import machine
+from rivven.transactions.coordinator import TransactionCoordinator
+from rivven.transactions.markers import Markers
+from rivven.transactions.service import Transactions
+from tests.simulation.transactions.world import Broken, Leader, Scripted, World
+
+SEEDS = (
+    int(os.environ.get("RIVVEN_SIM_SEEDS", "300")) // 10
+)  # A history costs much more than in other simulations.
+
+
+@pytest.mark.parametrize("first", range(0, SEEDS, 15))
+def test_histories(first, monkeypatch, caplog):
+    if first % 2:
+        monkeypatch.setattr(machine, "FINAL_EPOCH", 2)  # Producers run out of epochs all the time.
+    assert sum(World(seed).run() for seed in range(first, first + 15)) > 50
+    assert [record.exc_info for record in caplog.records if record.exc_info] == []
+
+
+async def admit_all(*_, **__):
+    pass
+
+
+async def resume_nothing(self, shard):
+    shard.runner.on_commit.append(partial(self._committed, shard))
+
+
+async def serve_late_calls(self, peer, body, serve=Markers._serve):
+    self._newest.clear()
+    return await serve(self, peer, body)
+
+
+def write_in_any_epoch(self, ended, topic, index, _epoch, write=Markers.write):
+    return write(self, ended, topic, index)
+
+
+WITHOUT = {
+    "verification": (Transactions, "admit", admit_all, 0),
+    "guard": (Leader, "guard_holds", lambda *_: True, 0),
+    "resuming": (TransactionCoordinator, "_resume", resume_nothing, 0),
+    "waiting for markers": (machine, "_check_ended", lambda _: None, 0),
+    "raised epochs": (machine, "_raised", lambda producer: producer, 0),
+    "fenced markers": (Producers, "check_marker", lambda *_: None, 55),
+}
+"""For each rule what replaces it, and a seed that fails then. The search goes on from there if need be."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", WITHOUT)
+def test_each_rule_is_needed(rule, monkeypatch):
+    *replacement, first = WITHOUT[rule]
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(Broken):
+        for seed in range(first, first + 1000):
+            World(seed).run()
+
+
+@pytest.mark.parametrize(
+    ("script", "replacement"),
+    [
+        (Scripted.late_marker, (Markers, "_serve", serve_late_calls)),
+        (partial(Scripted.late_marker, leader_moves=True), (Markers, "write", write_in_any_epoch)),
+        (Scripted.verdict_of_a_replaced_coordinator, (TransactionCoordinator, "epoch_of", lambda *_: 999)),
+    ],
+)
+def test_a_rare_history_holds_only_with_its_rule(script, replacement, monkeypatch):
+    Scripted(script).run()
+    monkeypatch.setattr(*replacement)
+    with pytest.raises(Broken):
+        Scripted(script).run()

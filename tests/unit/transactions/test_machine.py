@@ -1,0 +1,89 @@
+"""What a running broker reaches only slowly: the bounds, the last epoch, and the stored bytes."""
+
+import pytest
+
+from rivven.errors import ErrorCode as E
+from rivven.machine.state_machine import JournalRecord, Wake
+from rivven.shards.transactional import Producer
+from rivven.transactions import stored_records
+from rivven.transactions.machine import PARTITIONS_MAX, Refused, TransactionMachine, TransactionSettings
+from rivven.transactions.state import (
+    FINAL_EPOCH,
+    AddPartitions,
+    EndTransaction,
+    InitProducer,
+    MarkersWritten,
+    State,
+    Transaction,
+)
+
+LAST = Producer(1, FINAL_EPOCH - 1)
+ONGOING = Transaction("x", LAST, 10, 0, State.ONGOING, frozenset({("t", 0)}), 0)
+
+
+@pytest.fixture
+def machine():
+    machine = TransactionMachine(TransactionSettings(timeout_max_ms=10, expiration_ms=5, ids_max=2))
+    machine.apply(ONGOING)
+    return machine
+
+
+def ask(machine, command, now_ms=0):
+    try:
+        outcome = machine.decide(command, 0, now_ms)
+    except Refused as error:
+        return error.code
+    for event in outcome.events:
+        assert machine.decode(machine.encode(event)) == event
+        machine.apply(event)
+    return dict(outcome.replies).get(0)
+
+
+def test_the_bound_of_ids_has_room_again_when_an_idle_one_expires(machine):
+    assert ask(machine, InitProducer("y", 1, fresh_id=2)) == (2, 0)
+    assert ask(machine, InitProducer("z", 1, fresh_id=3)) == E.POLICY_VIOLATION
+    ask(machine, Wake(), 5)
+    assert (ask(machine, InitProducer("z", 1, fresh_id=3)), set(machine.by_id)) == ((3, 0), {"x", "z"})
+
+
+def test_the_bound_of_partitions(machine):
+    most = frozenset(("t", index) for index in range(PARTITIONS_MAX))
+    assert ask(machine, AddPartitions("x", LAST, most)) == frozenset()
+    assert ask(machine, AddPartitions("x", LAST, frozenset({("u", 0)}))) == E.POLICY_VIOLATION
+
+
+def test_the_last_epoch_ends_under_its_own_id_and_hands_over_to_a_new_one(machine):
+    assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == (9, 0)
+    assert machine.open["x"].marker(0).producer == (1, FINAL_EPOCH)
+    begin = AddPartitions("x", Producer(9, 0), ONGOING.partitions)
+    assert ask(machine, begin) == E.CONCURRENT_TRANSACTIONS
+    ask(machine, MarkersWritten(machine.open["x"]))
+    assert ask(machine, EndTransaction("x", LAST, True, 2)) == (9, 0)
+    assert ask(machine, begin) == frozenset()
+
+
+@pytest.mark.parametrize("going_on", [EndTransaction("x", LAST, False, 2, 9), InitProducer("x", 1, LAST, 9)])
+def test_a_timeout_in_the_last_epoch(machine, going_on):
+    ask(machine, Wake(), 10)
+    ask(machine, MarkersWritten(machine.open["x"]))
+    assert ask(machine, AddPartitions("x", Producer(1, FINAL_EPOCH), ONGOING.partitions)) == E.PRODUCER_FENCED
+    assert ask(machine, going_on) == ask(machine, going_on) == (9, 0)
+
+
+def test_a_zombie_cannot_abort_the_transaction_of_its_successor(machine):
+    assert ask(machine, InitProducer("x", 1, Producer(1, 3))) == E.PRODUCER_FENCED
+    assert machine.open == {"x": ONGOING}
+
+
+def test_stored_bytes():
+    key = b"\0\0\0\1x"
+    value = bytes.fromhex(f"0001 {1:016x} 7ffe 0000000a 01 02 0274 02 00000000 00 {0:032x} 01 02 02 0001")
+    assert stored_records.encode(ONGOING) == (key, value)
+    for record in (
+        (None, value),
+        (key, value[:-1]),
+        (key, b"\0\2" + value[2:]),
+        (key, value[:16] + b"\7" + value[17:]),
+    ):
+        with pytest.raises(ValueError, match="transaction"):
+            stored_records.decode(JournalRecord(*record))
