@@ -119,6 +119,13 @@ def test_a_session_ends(broker, guest, method, route, body):
     audited(broker, action="end", resource=f"session:{session}")
 
 
+def test_leaving_a_group_ends_the_session(broker, admin):
+    password = admin.do("POST", "/v1/users", name="erin", groups=["staff"])["password"]
+    visitor = Visitor(web_of(broker).as_user(Account("erin", password)))
+    admin.do("PATCH", "/v1/users/erin", remove_groups=["staff"])
+    assert visitor.ask("GET", "/me").status == 401
+
+
 def test_a_token_keeps_its_scope_and_its_revocation_ends_the_session(broker, kafka, admin):
     inside, outside = kafka.create_topic(), kafka.create_topic()
     made = admin.do("POST", "/v1/tokens", name="narrow", scope=[f"topic:{inside}:consume"])
