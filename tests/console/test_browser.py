@@ -287,6 +287,7 @@ def test_a_denial_is_explained_and_fixed(console, broker):
         assert alice.fetch("shipments", 0).error_code
 
 
+@pytest.mark.nightly
 def test_a_topic_from_creation_to_deletion(console, kafka):
     console.go("topics")
     console.click("New topic")
@@ -357,6 +358,7 @@ def test_users_roles_and_sessions_are_managed(console, broker):
     console.loses("dave")
 
 
+@pytest.mark.nightly
 def test_tokens_are_managed(console, broker):
     console.go("tokens")
     console.click("New token")

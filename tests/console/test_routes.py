@@ -6,11 +6,13 @@ import hashlib
 import http.client
 import json
 import re
+import time
 from base64 import b64decode
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
 
 from rivven.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
 from rivven.types import Operation, ResourceType
@@ -329,6 +331,28 @@ def test_lag_and_reset(broker, kafka, admin, guest):
     guest.do("PUT", "/group/offsets", group=group, topic=topic, offsets={0: 7})
     assert kafka.committed(group, topic).committed_offset == 7
     audited(broker, event_type="group_change", principal=f"user:{guest.name}", result="success")
+
+
+def test_a_group_of_the_consumer_protocol(broker, kafka, admin, guest):
+    topic, group = kafka.create_topic(), fresh()
+    reset = {"group": group, "topic": topic, "offsets": {0: 0}}
+    kafka.produced(topic, b"a", b"b")
+    kafka.allow(guest.name, Operation.DESCRIBE, ResourceType.GROUP, group)
+    admin.do("PUT", "/group/offsets", **reset)
+    settings = broker.connection().librdkafka(
+        group_id=group, group_protocol="consumer", client_id="new", enable_auto_commit=False
+    )
+    with closing(Consumer(settings)) as consumer:
+        consumer.subscribe([topic])
+        consumer.commit(consumer.poll(60), asynchronous=False)
+        seen = admin.get("/group", group=group)
+        assert (seen["type"], seen["lag"], seen["members"][0]["client_id"]) == ("Consumer", 1, "new")
+        assert guest.get("/group", group=group)["members"] == []
+        assert admin.ask("PUT", "/group/offsets", **reset).status == 409
+    while admin.get("/group", group=group)["state"] != "Empty":
+        time.sleep(0.05)
+    admin.do("PUT", "/group/offsets", **reset)
+    assert admin.get("/groups", text=group)["items"][0]["lag"] == 2
 
 
 def test_bad_input_is_refused(kafka, admin):

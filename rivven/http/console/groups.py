@@ -165,11 +165,15 @@ class GroupRoutes:
         return {group.group_id: group async for some in this_turn().slices(response.groups) for group in some}
 
     async def _members(self, call: AdminRequest, group: Any, node: int) -> list[Any] | None:
-        if group.group_type.lower() != "classic":
-            return None
-        request = m.DescribeGroupsRequest(groups=[group.group_id])
-        response = await self._kafka.send(call, ApiKey.DESCRIBE_GROUPS, request, node)
-        return list(checked(response.groups[0]).members)
+        """None if they are refused, as they are when one reads a topic that the caller may not see."""
+        names = [group.group_id]
+        key, request = (
+            (ApiKey.DESCRIBE_GROUPS, m.DescribeGroupsRequest(groups=names))
+            if group.group_type.lower() == "classic"
+            else (ApiKey.CONSUMER_GROUP_DESCRIBE, m.ConsumerGroupDescribeRequest(group_ids=names))
+        )
+        (described,) = (await self._kafka.send(call, key, request, node)).groups
+        return None if described.error_code else described.members
 
     async def _committed_by(self, call: AdminRequest, name: str) -> dict[Place, int]:
         call.require(Operation.DESCRIBE, ResourceType.GROUP, name)
