@@ -60,7 +60,7 @@ bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
 	$(PYTEST) -q benches --benchmark-enable --benchmark-only --benchmark-sort=name -p no:xdist
 	$(BIN)/python -m benches
 
-nightly: coverage  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
+nightly: coverage pythons  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py test $(VENV)
 	RIVVEN_KILL_RUNS=200 RIVVEN_SIM_SEEDS=10000 RIVVEN_FUZZ_SECONDS=900 RIVVEN_REAUTH_SECONDS=60 \
 		RIVVEN_TLS_SWAPS=1000 RIVVEN_CLUSTER_ROUNDS=100 RIVVEN_TRANSACTION_RUNS=10000 RIVVEN_TEST_FORK=0 \
