@@ -15,16 +15,13 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, Partitions
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.settings import MEMBER_BYTES_MAX
+from rivven.groups.settings import MEMBER_BYTES_MAX, TOPICS_MAX
 from rivven.groups.subscription import interned
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
 _Beat = m.ConsumerGroupHeartbeatResponse
 _Describe = m.ConsumerGroupDescribeResponse
-
-TOPICS_MAX = 20_000
-"""Topics that one member may subscribe to by name."""
 
 
 def _heartbeat_failed(_request: Any, _version: int, code: ErrorCode) -> Any:

@@ -33,7 +33,8 @@ class Members:
         rights = access.subject, access.version, context.now_ms // RIGHTS_MS
         shard, resolved, assigned = coordinator.shard_of(command.group_id), None, False
         for _ in range(ROUNDS_MAX):
-            reply = await coordinator.submit_to(shard, MemberRequest(command, rights, resolved, assigned))
+            request = MemberRequest(command, rights, resolved, assigned, coordinator.writable(shard))
+            reply = await coordinator.submit_to(shard, request)
             if isinstance(reply, Subscription):
                 names = reply.names.union(await self._matching(reply.pattern))
                 visible = await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, names)

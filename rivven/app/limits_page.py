@@ -102,7 +102,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "machine.runner:WAITING_MAX",
             "`COORDINATOR_NOT_AVAILABLE` (15)",
         ),
-        L("topics named in a heartbeat", "api.consumer_groups:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
+        L("topics named in a heartbeat", "groups.settings:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
         L(
             "a pattern",
             "api.listing:PATTERN_CHARACTERS_MAX",

@@ -148,6 +148,8 @@ class MemberRequest(Struct, frozen=True):
     """Differs whenever the caller, its rights or the topics may have changed."""
     resolved: Resolved | None = None
     assigned: bool = False
+    writable: bool = True
+    """False while the journal would refuse a write, which would reset every group of the machine."""
 
 
 class Refused(Struct, frozen=True):

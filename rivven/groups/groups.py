@@ -199,9 +199,16 @@ class GroupMachine:
         command = request.command
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
             try:
-                return self._consumers.request(request, self.group(command.group_id, now_ms), ticket, now_ms)
+                outcome = self._consumers.request(
+                    request, self.group(command.group_id, now_ms), ticket, now_ms
+                )
             except RivvenError as error:
                 return _answer(ticket, Refused(error.message, error.code))
+            if outcome.events and not request.writable:
+                return _answer(
+                    ticket, Refused("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
+                )
+            return outcome
         return self.decide(command, ticket, now_ms)
 
     def _join(self, command: JoinGroup, ticket: int | None, now_ms: int) -> Outcome:

@@ -34,6 +34,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.machine.runner import Runner
 from rivven.shards.journal import PartitionStore
 from rivven.shards.service import Coordinator, Shard
+from rivven.shards.term import Term
 from rivven.shards.transactional import TransactionEnded
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         planning, turn = self._planning.setdefault(group_id, _Planning()), this_turn()
         too_early = planning.begun
         async with planning:
-            if planning.done > too_early:
+            if planning.done > too_early or not self.writable(self.shard_of(group_id)):
                 return
             planning.begun += 1
             if plan := await self.submit(PlanTargets(group_id)):
@@ -117,6 +118,16 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                 for part in await turn.through(plan.steps()):
                     await self.submit_to(self.shard_of(group_id), part)
             planning.done = planning.begun
+
+    def writable(self, index: int) -> bool:
+        """False if a shard's disk was just full, or if too few of its copies are in sync."""
+        shard = self._shard(index)
+        try:
+            if isinstance(shard.store, Term):
+                shard.store.partition.check_replicas()
+        except RivvenError:
+            return False
+        return self._clock.monotonic() >= shard.writes_from
 
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
         """The durable state of a group of type `consumer`. Raises RivvenError with 14, 15 or 16."""

@@ -16,6 +16,9 @@ and a member id is an instance or client id with a suffix."""
 MEMBER_BYTES_MAX = 1 << 20
 """The limit for a member's metadata over all its assignors, which stays in memory while it is a member."""
 
+TOPICS_MAX = 20_000
+"""Topics that one member of a group of type `consumer` may subscribe to by name."""
+
 GROUP_BYTES_MAX = 16 << 20
 """The limit for a group's metadata and assignments together, because they are written as one record."""
 

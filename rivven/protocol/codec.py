@@ -277,6 +277,7 @@ _responses: Final = _Codec(
     partial(_offered_layout, RESPONSES), _compile_response_write, _compile_response_in_pieces
 )
 _data: Final = _Codec(_data_layout)
+_embedded: Final = _Codec(_data_layout, whole=False)
 
 
 def _response_body(
@@ -323,6 +324,11 @@ def parse_response_in_pieces(
 def parse_data(name: str, version: int, buf: Buffer, pos: int = 0) -> Any:
     """A stored struct such as OffsetCommitValue; the caller has read the version in front of it."""
     return _data.parse(name, version, buf, pos)
+
+
+def parse_embedded(name: str, version: int, buf: Buffer, pos: int) -> Any:
+    """As `parse_data`, for a struct from a client, which may have appended newer fields."""
+    return _embedded.parse(name, version, buf, pos)
 
 
 def write_request(api_key: int, version: int, request: Message) -> bytes:

@@ -12,6 +12,7 @@ from tests.conformance.member import Member, configure, described, listed
 from tests.conformance.transactional import Transactional, settled, stable_offset, until, worst
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.connection import Connection
+from tests.shipped.trail import events
 from tests.simulation.groups.consumer_world import subscription
 
 SETTINGS = {
@@ -238,6 +239,30 @@ def test_a_member_gets_only_topics_that_it_may_describe(admin, plain, user):
         admin.revoke_all(user.user)
         admin.allow(user.user, Operation.READ, ResourceType.GROUP, name)
         assert (modest.beat(), modest.assigned) == (0, {})
+
+
+def test_settings_and_denials_are_audited_and_heartbeats_count_for_quotas(admin, broker, plain, user):
+    name, kind = fresh(), m.AlterClientQuotasRequest
+    replace = m.AlterConfigsRequest
+    configs = [replace.AlterableConfig(name="consumer.session.timeout.ms", value="50000")]
+    resource = replace.AlterConfigsResource(resource_type=32, resource_name=name, configs=configs)
+    assert worst(settled(admin, 2, replace(resources=[resource]))) == 0
+    changes = [each for each in events(broker) if each["event_type"] == "config_change"]
+    assert [each["result"] for each in changes if each["resource"] == f"group:{name}"] == [
+        "intent",
+        "success",
+    ]
+    admin.allow(user.user, Operation.READ, ResourceType.GROUP, name)
+    with Client(plain.as_user(user)) as client:
+        assert Member(client, name, name).join() == E.TOPIC_AUTHORIZATION_FAILED
+        until(lambda: f"topic:{name}" in [each["resource"] for each in events(broker)])
+        quota = kind.EntryData(
+            entity=[kind.EntityData(entity_type="user", entity_name=user.user)],
+            ops=[kind.OpData(key="request_percentage", value=0.01)],
+        )
+        assert worst(settled(admin, 1, kind(entries=[quota]))) == 0
+        member = Member(client, name)
+        until(lambda: member.join() == 0 and member.answer.throttle_time_ms)
 
 
 def test_the_assignment_follows_the_topic(admin):

@@ -1,6 +1,7 @@
 """Stock consumers over SASL_SSL. A live group changes to the new protocol and back while records arrive."""
 
 import itertools
+import shutil
 import subprocess
 import threading
 from contextlib import ExitStack, contextmanager
@@ -14,6 +15,7 @@ from rivven_client import TLS, sync
 from tests.conformance.client import Client
 from tests.conformance.member import Member, described, listed
 from tests.conformance.transactional import settled, until
+from tests.interop.programs import CLIENTS
 from tests.interop.test_cli import Cli
 from tests.shipped.broker import ShippedBroker
 
@@ -115,7 +117,7 @@ def test_librdkafka(login, wire, assignor):
     migrate(wire, classic, partial(member, group_protocol="consumer"))
 
 
-@pytest.mark.nightly_variants
+@pytest.mark.nightly
 @pytest.mark.parametrize("assignor", ["RangeAssignor", "CooperativeStickyAssignor"])
 def test_java(login, wire, java, tmp_path, assignor):
     properties = str(login.java_file(tmp_path / "client.properties"))
@@ -126,6 +128,19 @@ def test_java(login, wire, java, tmp_path, assignor):
         )
 
     migrate(wire, partial(member, assignor=assignor), member)
+
+
+@pytest.mark.nightly
+def test_franz_go(login, wire, tmp_path):
+    if shutil.which("go") is None:
+        pytest.skip("go is not installed")
+    subprocess.run(["go", "build", "-o", tmp_path / "consumer", "./consumer"], cwd=CLIENTS / "go", check=True)
+    command = [tmp_path / "consumer", login.bootstrap, login.ca, login.account.user]
+
+    def member(name, values, by_pattern=False, mode="consumer"):
+        return program([*command, name, "pattern" if by_pattern else mode], values, login.account.password)
+
+    migrate(wire, partial(member, mode="classic"), member)
 
 
 def test_the_sdk_and_the_command(login, wire, tmp_path):

@@ -26,6 +26,7 @@ from rivven.groups.consumer.group import ConsumerGroup, Member, Progress
 from rivven.groups.consumer.reconciling import free
 from rivven.groups.consumer.transition import Transition, unknown_member
 from rivven.groups.offsets import CONSUMER
+from rivven.groups.settings import name_fits
 
 
 def join(transition: Transition, request: MemberRequest) -> JoinReply | Subscription | Unassigned:
@@ -36,6 +37,8 @@ def join(transition: Transition, request: MemberRequest) -> JoinReply | Subscrip
     if command.protocol_type != CONSUMER or not shared:
         return JoinReply(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, command.member_id)
     member_id = command.member_id or f"{command.instance_id or command.client_id}-{command.fresh_id}"
+    if member_id not in group.members and not name_fits(member_id):
+        return JoinReply(ErrorCode.INVALID_REQUEST, "")
     if not command.member_id:
         if command.instance_id is None and command.require_member_id:
             return JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -11,8 +12,9 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import group as classic
 from rivven.groups.commands import Partitions, Subscription
 from rivven.groups.consumer.group import Classic, Member
+from rivven.groups.settings import MEMBER_BYTES_MAX, TOPICS_MAX
 from rivven.groups.subscription import interned
-from rivven.protocol.codec import parse_data, write_data
+from rivven.protocol.codec import parse_embedded, write_data
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.messages.consumer_records import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from rivven.protocol.schema import Data
@@ -53,13 +55,14 @@ def write_assignment(partitions: Mapping[UUID, Collection[int]], image: Metadata
 
 
 def _parse(layout: type[Data], data: bytes) -> Any:
-    # Some clients state a version whose fields they do not send.
-    for version in range(min(int.from_bytes(data[:2], signed=True), layout.__versions__[1]), -1, -1):
-        try:
-            return parse_data(layout.__name__, version, data, 2)
-        except ProtocolError:
-            continue
-    raise RivvenError("a member is not a consumer", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+    """Both layouts begin with a version and a count of topics. A newer version only appends fields."""
+    version = min(int.from_bytes(data[:2], signed=True), layout.__versions__[1])
+    if int.from_bytes(data[2:6]) <= TOPICS_MAX and len(data) <= MEMBER_BYTES_MAX:
+        with suppress(ProtocolError):
+            return parse_embedded(layout.__name__, version, data, 2)
+    raise RivvenError(
+        "a member is not a consumer, or has too many topics", ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+    )
 
 
 def _by_id(entries: list[Any], image: MetadataImage) -> Partitions:

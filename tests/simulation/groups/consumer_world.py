@@ -58,7 +58,7 @@ class World:
         self.random, self.image, self.numbers = random.Random(seed), new_image(), itertools.count()
         self.cooperative, self.faults, self.now = seed % 3 > 0, True, 1
         self.log, self.unsettled, self.answers, self.clients = [], deque(), {}, []
-        self.seen = Counter()
+        self.seen, self.classic_share = Counter(), 0.7 if seed % 2 else 0.4
         for _ in range(5):
             self.grow()
         self.crash()
@@ -230,7 +230,7 @@ class World:
 class Client:
     def __init__(self, world, instance):
         self.world, self.instance, self.speed = world, instance, 1
-        self.classic = world.random.random() < 0.5
+        self.classic = world.random.random() < world.classic_share
         self.id = "" if self.classic else f"m{next(world.numbers)}"
         self.epoch, self.owned, self.leaving, self.expelled = 0, set(), False, False
         self.assignor, self.led = world.random.choice((None, "range", "uniform")), None
@@ -324,8 +324,10 @@ class Client:
         sync = c.SyncGroup("g", self.epoch, self.id, self.instance, assignments=self.lead(joined.members))
         synced = yield from world.ask(sync)
         _check(synced.error)
-        before = self.owned
-        self.take(embedded.read_assignment(synced.assignment, world.image)[0])
+        before, assigned = self.owned, embedded.read_assignment(synced.assignment, world.image)[0]
+        while world.faults and before - flat(assigned) and world.random.random() < 0.98:
+            yield  # It takes its time to revoke.
+        self.take(assigned)
         self.full |= bool(before - self.owned)
 
     def lead(self, members):

@@ -135,3 +135,31 @@ def test_offsets_of_subscribed_topics_expire_only_after_the_group_is_empty():
     finish(world.submit(c.LeaveGroup("g", (("m", None),))))
     assert (expired_after(99), expired_after(1)) == (0, 1)
     assert not world.replayed().group_ids()
+
+
+def test_while_nothing_can_be_written_members_stay_and_nobody_joins():
+    world, resolved = Calm(), c.Resolved(0, c.Subscription(NAMES), NAMES)
+    beat = c.ConsumerHeartbeat("g", "m", finish(world.ask(join("m"))).epoch, "", "")
+    stays = finish(world.submit(c.MemberRequest(beat, 0, resolved, writable=False)))
+    assert stays.epoch == beat.epoch
+    with pytest.raises(RivvenError, match="cannot write"):
+        finish(world.submit(c.MemberRequest(join("n"), 0, resolved, writable=False)))
+    assert list(world.members) == ["m"]
+
+
+def test_classic_members_that_could_not_be_stored_or_read_are_refused():
+    world = Calm()
+    finish(world.ask(join("m")))
+
+    def joined(member_id, metadata):
+        return finish(
+            world.ask(
+                c.JoinGroup("g", member_id, "", "", "", 9_000, 9_000, "consumer", (("range", metadata),))
+            )
+        )
+
+    assert joined("x" * 40_000, subscription(NAMES)).error.name == "INVALID_REQUEST"
+    for metadata in (b"", b"\xff" * 12, subscription(NAMES)[:-1], subscription(map(str, range(20_001)))):
+        with pytest.raises(RivvenError, match="not a consumer"):
+            joined("x", metadata)
+    assert joined("x", b"\0\x09" + subscription(NAMES)[2:] + bytes(6) + b"a newer field").error == 0
