@@ -1,10 +1,13 @@
 import java.io.FileReader;
 import java.time.Duration;
+import java.util.Collection;
 import java.util.List;
 import java.util.Properties;
 import java.util.concurrent.CompletableFuture;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.SubscriptionPattern;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
@@ -32,10 +35,18 @@ public class LineConsumer {
             closed.join();
         }));
         try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
+            // A cooperative member reads on after its automatic commit, so it must commit when it revokes.
+            var commit = new ConsumerRebalanceListener() {
+                public void onPartitionsAssigned(Collection<TopicPartition> partitions) {}
+
+                public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+                    consumer.commitSync();
+                }
+            };
             if (mode.equals("pattern")) {
-                consumer.subscribe(new SubscriptionPattern(name + ".*"));
+                consumer.subscribe(new SubscriptionPattern(name + ".*"), commit);
             } else {
-                consumer.subscribe(List.of(name));
+                consumer.subscribe(List.of(name), commit);
             }
             while (!stopping) {
                 consumer.poll(Duration.ofMillis(100)).forEach(record -> System.out.println(record.value()));
