@@ -116,7 +116,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             if plan := await self.submit(PlanTargets(group_id)):
                 turn.again()
                 for part in await turn.through(plan.steps()):
-                    await self.submit_to(self.shard_of(group_id), part)
+                    await self.submit(part)
             planning.done = planning.begun
 
     def writable(self, index: int) -> bool:

@@ -109,6 +109,8 @@ class ConsumerGroup:
         self.changes = 0
         """Rises with every change of members that could change the targets."""
         self.basis: Basis | None = None
+        self.revision = object()
+        """Replaced by every part of a plan."""
 
     @property
     def epoch(self) -> int:

@@ -71,8 +71,9 @@ class ConsumerGroups:
                     self._timers.set((group_id, member_id), None if value is None else _LOADED)
                 if not any(group.stored.values()):
                     del self._groups[group_id]
-            case SetTargets():
-                event.group.basis = event.basis
+            case SetTargets(group_id):
+                group = self._groups[group_id]
+                group.basis, group.revision = event.basis, event.revision
 
     def request(
         self, request: MemberRequest, classic: Group | None, ticket: int | None, now_ms: int
@@ -103,19 +104,20 @@ class ConsumerGroups:
     def decide(
         self, command: LeaveGroup | PlanTargets | SetTargets, ticket: int | None, now_ms: int
     ) -> Outcome:
+        group, image = self._groups.get(command.group_id), self._image()
         if isinstance(command, SetTargets):
-            current = self._groups.get(command.group.group_id) is command.group
+            current = group is not None and group.revision is command.follows
             return _outcome([self._set_targets(command, now_ms)] if current else [], ticket, None)
         if isinstance(command, LeaveGroup):
             transition = self._transition(self._groups[command.group_id], now_ms)
             return _outcome([transition], ticket, classic_members.leave(transition, command))
-        group, image = self._groups.get(command.group_id), self._image()
         if group is None or not outdated(group, image):
             return _outcome([], ticket, None)
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
     def _set_targets(self, command: SetTargets, now_ms: int) -> Transition:
-        group, transition = command.group, self._transition(command.group, now_ms)
+        group = self._groups[command.group_id]
+        transition = self._transition(group, now_ms)
         if command.epoch > group.target.epoch:
             # After a crash between two parts, the group's epoch shows that the targets are not complete.
             transition.store(Key.EPOCH, max(group.epoch, command.epoch))

@@ -18,9 +18,11 @@ TARGETS_AT_ONCE = 300
 
 
 class SetTargets(Struct, frozen=True):
-    """A part of a plan. It is ignored if the group has been replaced or loaded again since."""
+    """A part of a plan. It holds only differences, so it is ignored unless the group is at `follows`."""
 
-    group: ConsumerGroup
+    group_id: str
+    follows: object
+    revision: object
     epoch: int
     targets: dict[str, Partitions]
     basis: Basis | None = None
@@ -33,7 +35,7 @@ def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
 
 class Plan:
     def __init__(self, group: ConsumerGroup, image: MetadataImage, assignor: str) -> None:
-        self._group = group
+        self._group_id, self._revision = group.group_id, group.revision
         self._assignor = ASSIGNORS[assignor]
         self._view, self._version = image.view(), image.topics_version
         self._members, self._targets = group.members.copy(), group.targets.copy()
@@ -47,7 +49,7 @@ class Plan:
         pools, sizes_hash = yield from self._pools(ids)
         basis = Basis(self._changes, self._version, sizes_hash)
         if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
-            return [SetTargets(self._group, self._epoch, {}, basis)]  # Only other topics have changed.
+            return [self._part(self._epoch, {}, basis)]  # Only other topics have changed.
         before = [self._targets.get(member_id, {}) for member_id in ids]
         after = yield from self._assignor(pools, before)
         parts, epoch, size = [], self._epoch, 0
@@ -57,10 +59,14 @@ class Plan:
                 changed[member_id], epoch = new, max(epoch, self._target_epoch + 1)
                 size += 1 + len(new)
             if size >= TARGETS_AT_ONCE:
-                parts.append(SetTargets(self._group, epoch, changed))
+                parts.append(self._part(epoch, changed))
                 changed, size = {}, 0
             yield
-        return [*parts, SetTargets(self._group, epoch, changed, basis)]
+        return [*parts, self._part(epoch, changed, basis)]
+
+    def _part(self, epoch: int, targets: dict[str, Partitions], basis: Basis | None = None) -> SetTargets:
+        follows, self._revision = self._revision, object()
+        return SetTargets(self._group_id, follows, self._revision, epoch, targets, basis)
 
     def _pools(self, ids: list[str]) -> Steps[tuple[list[Pool], int]]:
         alike = defaultdict(list)
