@@ -421,6 +421,33 @@ broker:
   # group.max.size: 10000
   # The shortest session timeout a group member may ask for. Accepts: at least 0.
   # group.min.session.timeout.ms: 6000
+  # How often a share group delivers a record before it gives the record up. Accepts: 2 to 10.
+  # group.share.delivery.count.limit: 5
+  # The time between the heartbeats of a member of a share group. Accepts: at least 1.
+  # group.share.heartbeat.interval.ms: 5000
+  # The greatest share.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.share.max.heartbeat.interval.ms: 15000
+  # The greatest share.record.lock.duration.ms of a group. Accepts: at least 1.
+  # group.share.max.record.lock.duration.ms: 60000
+  # The greatest share.session.timeout.ms of a group. Accepts: at least 1.
+  # group.share.max.session.timeout.ms: 60000
+  # Share sessions on one broker. Accepts: at least 1.
+  # group.share.max.share.sessions: 2000
+  # Members one share group may have. Accepts: 1 to 1000.
+  # group.share.max.size: 200
+  # The least share.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.share.min.heartbeat.interval.ms: 5000
+  # The least share.record.lock.duration.ms of a group. Accepts: at least 1.
+  # group.share.min.record.lock.duration.ms: 15000
+  # The least share.session.timeout.ms of a group. Accepts: at least 1.
+  # group.share.min.session.timeout.ms: 45000
+  # Records of a partition that a share group may have delivered but not finished. Accepts: 100 to
+  # 10000.
+  # group.share.partition.max.record.locks: 2000
+  # How long a member of a share group holds a record before others may get it. Accepts: at least 1.
+  # group.share.record.lock.duration.ms: 30000
+  # A member of a share group is removed after this time without a heartbeat. Accepts: at least 1.
+  # group.share.session.timeout.ms: 45000
   # Pause of the cleaner when there is nothing to clean. Accepts: at least 0.
   # log.cleaner.backoff.ms: 15000
   # Memory for the key map of one compaction; more keys take several passes. Accepts: at least 1048576.

@@ -380,6 +380,25 @@ OFFSET_DELETE = Audited(
         )
     ],
 )
+
+
+def _share_offsets(action: str, entries: Callable[[Any], Sequence[Any]]) -> Audited:
+    return Audited(
+        "group_change",
+        action,
+        lambda request, _version: [
+            Change(f"group:{request.group_id}", {"topics": [topic.topic_name for topic in request.topics]})
+        ],
+        lambda request, response, _version: [
+            Outcome(f"group:{request.group_id}", _worst([response, *entries(response.responses)]))
+        ],
+    )
+
+
+ALTER_SHARE_OFFSETS = _share_offsets(
+    "reset-offsets", lambda topics: [each for topic in topics for each in topic.partitions]
+)
+DELETE_SHARE_OFFSETS = _share_offsets("delete-offsets", list)
 WRITE_TXN_MARKERS = Audited(
     "records_delete",
     "abort-transaction",

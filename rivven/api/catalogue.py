@@ -34,7 +34,8 @@ from rivven.api import (
     transaction_admin,
     transactions,
 )
-from rivven.api.table import UNAUDITED, Row, Table
+from rivven.api.share.rows import share_rows
+from rivven.api.table import UNAUDITED, Handler, Row, Table
 from rivven.protocol.api import APIS, ApiKey
 
 
@@ -51,6 +52,7 @@ class HandlerSet(Struct, frozen=True):
     group_admin: groups.GroupAdminHandlers
     groups: groups.GroupHandlers  # This field hides the module, so it must be its last use.
     consumer_groups: consumer_groups.ConsumerGroupHandlers
+    share_groups: Handler
     group_offsets: group_offsets.GroupOffsetHandlers
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers
@@ -75,6 +77,7 @@ def build_table(handlers: HandlerSet) -> Table:
             *_session_rows(handlers),
             *_data_rows(handlers),
             *_group_rows(handlers),
+            *share_rows(handlers.share_groups),
             *_transaction_rows(handlers),
             *_topic_rows(handlers),
             *_config_rows(handlers),

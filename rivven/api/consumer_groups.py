@@ -127,7 +127,7 @@ class ConsumerGroupHandlers:
             )
             if this_turn().over():
                 await this_turn().next()
-        await _require_describe(context, named)
+        await require_describe(context, named)
         return entry
 
     async def _assignment(self, partitions: Mapping[uuid.UUID, Collection[int]], named: set[str]) -> Any:
@@ -144,7 +144,7 @@ class ConsumerGroupHandlers:
         return assignment
 
 
-async def _require_describe(context: RequestContext, names: Collection[str]) -> None:
+async def require_describe(context: RequestContext, names: Collection[str]) -> None:
     turn = this_turn()
     for name in names:
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.TOPIC, name):
@@ -158,7 +158,7 @@ async def _subscribed(context: RequestContext, names: list[str] | None) -> froze
         return None
     if len(names) > TOPICS_MAX or sum(len(name.encode()) for name in names) > MEMBER_BYTES_MAX:
         raise InvalidRequest(f"a subscription has at most {TOPICS_MAX} names and {MEMBER_BYTES_MAX} bytes")
-    await _require_describe(context, names)
+    await require_describe(context, names)
     return interned(frozenset(names))
 
 

@@ -23,6 +23,8 @@ class RequestContext:
     now_ms: int
     lease: Lease | None = None
     """Response memory held by the answer; the connection releases it once the bytes have left."""
+    fetched: dict[str, int] | None = None
+    """The bytes of each topic in the answer to a ShareFetch, which has no names for the quotas."""
 
     @property
     def request_id(self) -> str:

@@ -104,7 +104,7 @@ class KafkaRequest(Request):
             return [(CLUSTER_NAME, None)]
         marked = self.row.entities[rule.resource_type]
         if not marked.is_list:
-            return [(getattr(self.request, marked.name), None)]
+            return [(getattr(self.request, marked.name) or "", None)]
         items = getattr(self.request, marked.name) or ()
         if self.context.api_version >= marked.ids_from:
             return map(self._named, items)

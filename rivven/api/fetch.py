@@ -186,7 +186,7 @@ class FetchHandler:
             name = topics.get(key)
             if name is None:
                 name = self._name_of(key)
-                if isinstance(name, str) and (code := _denial(context, key, name)) is not None:
+                if isinstance(name, str) and (code := denial(context, key, name)) is not None:
                     name, denied = code, True
                 topics[key] = name
             if key != last:
@@ -428,7 +428,7 @@ async def _name_leaders(topology: Topology, context: RequestContext, response: A
                 await turn.next()
 
 
-def _denial(context: RequestContext, key: TopicKey, name: str) -> ErrorCode | None:
+def denial(context: RequestContext, key: TopicKey, name: str) -> ErrorCode | None:
     """The error for a topic that the caller may not read. An id that the caller may not describe is reported
     as unknown."""
     access = context.access

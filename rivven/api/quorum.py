@@ -128,7 +128,7 @@ def _fixed_features(level: int) -> dict[str, int]:
     if not level or level >= TRANSACTIONS_LEVEL:
         features[TRANSACTION_FEATURE] = TRANSACTION_VERSION
     if not level or level >= CONSUMER_GROUPS_LEVEL:
-        features["group.version"] = 1
+        features["group.version"] = features["share.version"] = 1
     return features
 
 

@@ -21,6 +21,7 @@ GROUP_APIS = frozenset(
         ApiKey.JOIN_GROUP,
         ApiKey.SYNC_GROUP,
         ApiKey.HEARTBEAT,
+        ApiKey.SHARE_GROUP_HEARTBEAT,
         ApiKey.LEAVE_GROUP,
         ApiKey.OFFSET_COMMIT,
         ApiKey.OFFSET_FETCH,
@@ -106,8 +107,8 @@ class Throttling:
         topics: dict[str, int] = {}
         if context.api_key == ApiKey.PRODUCE:
             topics = _produced(request)
-        elif context.api_key == ApiKey.FETCH:
-            topics = _fetched(response)
+        elif context.api_key == ApiKey.FETCH or context.fetched:
+            topics = context.fetched or _fetched(response)
             waits = self._bytes(FETCH_BYTES, user, client_id, topics, now)
         waits.append(("requests", quotas.use_request(user, subject.host, topics, now)))
         if usage.mutations:

@@ -332,6 +332,7 @@ class Broker:
             record_limits=record_limits(config),
             facts=lambda: broker_facts(config, metadata.node_id, self._network.listeners),
             membership=self._cluster.membership if self._cluster else None,
+            links=self._cluster.links if self._cluster else None,
         )
         limiting = Limiting(config, metadata, self._clock, self._metrics)
         dispatch = Dispatch(

@@ -33,6 +33,7 @@ from rivven.api.topics import TopicHandlers, wait_for_partitions
 from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
+from rivven.app.share_groups import share_handler
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
@@ -51,7 +52,7 @@ from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership
+    from rivven.cluster.links import Links, Membership
 
 
 def build_handlers(
@@ -76,6 +77,7 @@ def build_handlers(
     key_names: KeyNames | None,
     facts: Callable[[], Sequence[ConfigEntry]],
     membership: Membership | None = None,
+    links: Links | None = None,
 ) -> HandlerSet:
     """The handlers of the API table."""
     broker = metadata.static_broker_values
@@ -100,6 +102,7 @@ def build_handlers(
         find_coordinator=FindCoordinatorHandler(topology, transactions),
         groups=GroupHandlers(groups),
         consumer_groups=ConsumerGroupHandlers(groups),
+        share_groups=share_handler(groups, replicas, links, topology, responses, metrics),
         group_admin=GroupAdminHandlers(groups),
         group_offsets=group_offsets,
         topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption),

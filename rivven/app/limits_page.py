@@ -94,6 +94,37 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("request without records", "protocol.codec:MAX_STRUCTURED_BYTES", CLOSED, "bytes"),
         L("array elements in one request", "protocol.parse_compiler:MAX_ELEMENTS", CLOSED),
     ),
+    "Share groups": (
+        L("members of a share group", "group.share.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
+        L("topics of a member", "api.share.groups:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
+        L("id of a member", "api.share.groups:MEMBER_ID_BYTES_MAX", "`INVALID_REQUEST` (42)", "bytes"),
+        L(
+            "unfinished records of a partition",
+            "group.share.partition.max.record.locks",
+            "newer records wait",
+        ),
+        L(
+            "records of a partition acknowledged at once",
+            "config.broker_settings:SHARE_LOCKS_MAX",
+            "`INVALID_REQUEST` (42)",
+        ),
+        L("deliveries of a record", "group.share.delivery.count.limit", "the record is given up"),
+        L(
+            "share sessions of a broker",
+            "group.share.max.share.sessions",
+            "`SHARE_SESSION_LIMIT_REACHED` (133)",
+        ),
+        L(
+            "partitions of a share session",
+            "api.share.sessions:PARTITIONS_MAX",
+            "`SHARE_SESSION_LIMIT_REACHED` (133)",
+        ),
+        L(
+            "partitions of all share sessions",
+            "api.share.sessions:ALL_PARTITIONS_MAX",
+            "`SHARE_SESSION_LIMIT_REACHED` (133)",
+        ),
+    ),
     "Consumer groups": (
         L("members of a group", "group.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
         L("members with the new protocol", "group.consumer.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),

@@ -34,6 +34,7 @@ class Call(IntEnum):
     KEYS = 22
     MARKERS = 23
     VERIFY = 24
+    SHARE = 25
     CONSOLE = 30
 
 

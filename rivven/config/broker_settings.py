@@ -192,6 +192,94 @@ _GROUPS = (
     ),
 )
 
+SHARE_LOCKS_MAX = 10_000
+
+_SHARE_GROUPS = (
+    _fixed(
+        "group.share.session.timeout.ms",
+        Kind.INT,
+        45_000,
+        "A member of a share group is removed after this time without a heartbeat.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.min.session.timeout.ms",
+        Kind.INT,
+        45_000,
+        "The least share.session.timeout.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.max.session.timeout.ms",
+        Kind.INT,
+        60_000,
+        "The greatest share.session.timeout.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.heartbeat.interval.ms",
+        Kind.INT,
+        5_000,
+        "The time between the heartbeats of a member of a share group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.min.heartbeat.interval.ms",
+        Kind.INT,
+        5_000,
+        "The least share.heartbeat.interval.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.max.heartbeat.interval.ms",
+        Kind.INT,
+        15_000,
+        "The greatest share.heartbeat.interval.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.record.lock.duration.ms",
+        Kind.INT,
+        30_000,
+        "How long a member of a share group holds a record before others may get it.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.min.record.lock.duration.ms",
+        Kind.INT,
+        15_000,
+        "The least share.record.lock.duration.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.max.record.lock.duration.ms",
+        Kind.INT,
+        60_000,
+        "The greatest share.record.lock.duration.ms of a group.",
+        minimum=1,
+    ),
+    _fixed(
+        "group.share.delivery.count.limit",
+        Kind.INT,
+        5,
+        "How often a share group delivers a record before it gives the record up.",
+        minimum=2,
+        maximum=10,
+    ),
+    _fixed(
+        "group.share.partition.max.record.locks",
+        Kind.INT,
+        2_000,
+        "Records of a partition that a share group may have delivered but not finished.",
+        minimum=100,
+        maximum=SHARE_LOCKS_MAX,
+    ),
+    _fixed(
+        "group.share.max.size", Kind.INT, 200, "Members one share group may have.", minimum=1, maximum=1_000
+    ),
+    _fixed("group.share.max.share.sessions", Kind.INT, 2_000, "Share sessions on one broker.", minimum=1),
+)
+
 _LOG = (
     _fixed(
         "replica.lag.time.max.ms",
@@ -420,6 +508,7 @@ BROKER_SETTINGS: dict[str, Setting] = table(
     *sorted(
         (
             *_GROUPS,
+            *_SHARE_GROUPS,
             *_TRANSACTIONS,
             *_LOG,
             *_TOKENS,

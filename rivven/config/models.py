@@ -288,6 +288,10 @@ _ORDERED = (
     ("group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
     ("group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
     ("group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms"),
+    ("group.share.min.session.timeout.ms", "group.share.max.session.timeout.ms"),
+    ("group.share.min.heartbeat.interval.ms", "group.share.max.heartbeat.interval.ms"),
+    ("group.share.min.record.lock.duration.ms", "group.share.max.record.lock.duration.ms"),
+    ("group.share.heartbeat.interval.ms", "group.share.session.timeout.ms"),
     ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
     ("sasl.server.max.receive.size", "socket.request.max.bytes"),
     ("message.max.bytes", "socket.request.max.bytes"),  # a batch travels in one request

@@ -152,6 +152,14 @@ class MemberRequest(Struct, frozen=True):
     """False while the journal would refuse a write, which would reset every group of the machine."""
 
 
+class ShareRequest(Struct, frozen=True):
+    """A command of `share/commands`. It may be answered with `Refused`."""
+
+    group_id: str
+    command: Any
+    writable: bool = True
+
+
 class Refused(Struct, frozen=True):
     """A group of type `consumer` may answer any `MemberRequest` with this."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -75,8 +76,22 @@ class ConsumerStored(Struct, frozen=True):
     value: Any
 
 
+SHARE_KEY = 1000
+"""The number that the keys of share groups begin with. It is far from those that Kafka uses."""
+
+
+class ShareStored(Struct, frozen=True):
+    """Durable: a part of a share group has a new value, or is gone if that is None."""
+
+    group_id: str
+    key: str | tuple[UUID, int] | None
+    """A member id, a partition, or None for the group's epoch."""
+    value: Any
+
+
 DurableEvent = (
     ConsumerStored
+    | ShareStored
     | GroupStored
     | GroupRemoved
     | OffsetStored
@@ -112,4 +127,12 @@ class DeadlineSeen(Struct, frozen=True):
     group_id: str
 
 
-VolatileEvent = GroupMoved | GroupRested | SessionRenewed | DeadlineSeen
+class ShareMemberSeen(Struct, frozen=True):
+    """Volatile: a member of a share group stays until `deadline`."""
+
+    group_id: str
+    member_id: str
+    deadline: int
+
+
+VolatileEvent = ShareMemberSeen | GroupMoved | GroupRested | SessionRenewed | DeadlineSeen

@@ -7,7 +7,7 @@ Pure (see `machine.state_machine`). Two layers that never mix:
   is read from the durable layer: nobody waits, and every member has a full session before it.
 
 Decisions about one group are taken in a `Transition` on a copy; `apply` puts the copy in place. Groups of
-type `consumer` are kept and decided by `consumer/groups`; a name belongs to one type at a time.
+other types are decided by `consumer/groups` and `share/groups`; a name belongs to one type at a time.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from rivven.groups.commands import (
     MemberRequest,
     OffsetTable,
     Refused,
+    ShareRequest,
     SyncGroup,
     SyncReply,
 )
@@ -52,6 +53,8 @@ from rivven.groups.events import (
     OffsetStaged,
     OffsetStored,
     SessionRenewed,
+    ShareMemberSeen,
+    ShareStored,
     VolatileEvent,
 )
 from rivven.groups.group import Group, GroupState, GroupStored, restored
@@ -65,6 +68,7 @@ from rivven.shards.transactional import TransactionEnded
 if TYPE_CHECKING:
     from rivven.groups.consumer.group import ConsumerGroup
     from rivven.groups.consumer.groups import ConsumerGroups
+    from rivven.groups.share.groups import ShareGroup, ShareGroups
 
 GROUPS_PER_WAKE = 64
 """Groups whose deadlines are handled in one turn of the event loop; the next wake, a millisecond later,
@@ -88,6 +92,13 @@ class GroupMachine:
         self._groups: dict[str, Group] = {}
         self._timers = Timers[str]()
         self.consumer_groups: dict[str, ConsumerGroup] = {}
+        self.share_groups: dict[str, ShareGroup] = {}
+
+    @cached_property
+    def _shares(self) -> ShareGroups:
+        from rivven.groups.share.groups import ShareGroups
+
+        return ShareGroups(self.share_groups, self._settings.share_max_size, self._image)
 
     @cached_property
     def _consumers(self) -> ConsumerGroups:
@@ -103,8 +114,11 @@ class GroupMachine:
 
     def group_ids(self) -> Iterable[str]:
         """Every group there is, each once, in no useful order."""
-        return dict.fromkeys(
-            (*self.stored, *self.offsets, *self.pending.by_group, *self._groups, *self.consumer_groups)
+        return (
+            dict.fromkeys(
+                (*self.stored, *self.offsets, *self.pending.by_group, *self._groups, *self.consumer_groups)
+            )
+            | self.share_groups
         )
 
     def group(self, group_id: str, now_ms: int) -> Group | None:
@@ -160,6 +174,8 @@ class GroupMachine:
                 for offset in self.pending.end(producer.id, marker.commit):
                     table = self.offsets.setdefault(offset.group_id, {})
                     table.setdefault(offset.topic, {})[offset.partition] = offset.committed
+            case ShareStored() | ShareMemberSeen():
+                self._shares.apply(event)
             case _:
                 self._consumers.apply(event)
 
@@ -167,6 +183,8 @@ class GroupMachine:
         yield from self.stored.values()
         for group in self.consumer_groups.values():
             yield from group.events()
+        for share in self.share_groups.values():
+            yield from share.events()
         for group_id, topics in self.offsets.items():
             for topic, partitions in topics.items():
                 for partition, committed in partitions.items():
@@ -195,8 +213,17 @@ class GroupMachine:
 
     # -- members ---------------------------------------------------------------------------------------------
 
+    def _share(self, request: ShareRequest, ticket: int | None, now_ms: int) -> Outcome:
+        assert ticket is not None
+        taken = request.group_id in self.consumer_groups or self.group(request.group_id, now_ms) is not None
+        return self._shares.decide(request, taken, ticket, now_ms)
+
     def _request(self, request: MemberRequest, ticket: int | None, now_ms: int) -> Outcome:
         command = request.command
+        if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
+            classic = isinstance(command, JoinGroup)
+            code = ErrorCode.INCONSISTENT_GROUP_PROTOCOL if classic else ErrorCode.GROUP_ID_NOT_FOUND
+            return _answer(ticket, Refused("the group is a share group", code))
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
             try:
                 outcome = self._consumers.request(
@@ -250,8 +277,10 @@ class GroupMachine:
     def _wake(self, _command: Wake, _ticket: int | None, now_ms: int) -> Outcome:
         due, again = self._timers.due(now_ms, GROUPS_PER_WAKE)
         others = self._consumers.wake(now_ms) if self.consumer_groups else Outcome()
-        events, volatile, replies = list(others.events), list(others.volatile), list(others.replies)
-        wakes = [at for at in (again, others.wake_at) if at is not None]
+        shares = self._shares.wake(now_ms) if self.share_groups else Outcome()
+        events, volatile = [*others.events, *shares.events], [*others.volatile, *shares.volatile]
+        replies = list(others.replies)
+        wakes = [at for at in (again, others.wake_at, shares.wake_at) if at is not None]
         for group_id in due:
             group = self.group(group_id, now_ms)
             assert group is not None, "a timer outlived its group"
@@ -273,6 +302,8 @@ class GroupMachine:
         group = self.group(command.group_id, now_ms)
         if command.group_id in self.consumer_groups:
             error = self._consumers.check_commit(command)
+        elif command.group_id in self.share_groups:
+            error = ErrorCode.GROUP_ID_NOT_FOUND
         else:
             error = offsets.check_commit(command, group)
         if error is not ErrorCode.NONE:
@@ -325,6 +356,8 @@ class GroupMachine:
         events: list[DurableEvent] = []
         count = 0
         for group_id in command.group_ids:
+            if share := self.share_groups.get(group_id):
+                events += share.obsolete(self._image())
             table = self.offsets_of(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 idle = not consumers.members
@@ -359,7 +392,11 @@ class GroupMachine:
 
     def _delete_group(self, command: DeleteGroup, ticket: int | None, now_ms: int) -> Outcome:
         group_id = command.group_id
-        group = self.consumer_groups.get(group_id) or self.group(group_id, now_ms)
+        group = (
+            self.consumer_groups.get(group_id)
+            or self.share_groups.get(group_id)
+            or self.group(group_id, now_ms)
+        )
         if group is None:
             return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY:
@@ -374,6 +411,8 @@ class GroupMachine:
         return _answer(ticket, ErrorCode.NONE, events=tuple(events), volatile=(GroupRested(group_id),))
 
     def _tombstones(self, group_id: str) -> Iterable[DurableEvent]:
+        if group_id in self.share_groups:
+            return self.share_groups[group_id].tombstones()
         if group_id in self.consumer_groups:
             return self.consumer_groups[group_id].tombstones()
         return [GroupRemoved(group_id)] if group_id in self.stored else []
@@ -388,6 +427,8 @@ class GroupMachine:
             group, stored = self._groups.get(group_id), self.stored.get(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 listed.append(GroupListing(group_id, offsets.CONSUMER, consumers.state, "Consumer"))
+            elif share := self.share_groups.get(group_id):
+                listed.append(GroupListing(group_id, "share", share.state, "Share"))
             elif group is not None:
                 listed.append(GroupListing(group_id, group.protocol_type or "", group.state))
             elif stored is not None:
@@ -400,6 +441,7 @@ class GroupMachine:
 
 _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] = {
     MemberRequest: GroupMachine._request,
+    ShareRequest: GroupMachine._share,
     JoinGroup: GroupMachine._join,
     SyncGroup: GroupMachine._sync,
     Heartbeat: GroupMachine._heartbeat,

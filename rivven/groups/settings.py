@@ -39,6 +39,7 @@ class GroupSettings(Struct, frozen=True):
     retention_ms: int = 7 * 24 * 60 * MS_PER_MINUTE
     check_interval_ms: int = 10 * MS_PER_MINUTE
     consumer_max_size: int = 10_000
+    share_max_size: int = 200
     assignors: tuple[str, ...] = ("uniform", "range")
     upgrades: bool = True
     downgrades: bool = True
@@ -55,6 +56,7 @@ def group_settings(broker: Mapping[str, Any]) -> GroupSettings:
         retention_ms=broker["offsets.retention.minutes"] * MS_PER_MINUTE,
         check_interval_ms=broker["offsets.retention.check.interval.ms"],
         consumer_max_size=broker["group.consumer.max.size"],
+        share_max_size=broker["group.share.max.size"],
         assignors=broker["group.consumer.assignors"],
         upgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "upgrade"),
         downgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "downgrade"),

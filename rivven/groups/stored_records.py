@@ -7,7 +7,7 @@ Pure. Key and value each start with an int16 version:
     group    key 2 group                       value 3 protocol, generation, leader, members
     removed  the same key                      null
 
-Groups of type `consumer` have keys of their own (`consumer/stored_records`). Other keys are left alone.
+The other types of groups have their own keys (see `consumer/` and `share/`). Other keys are left alone.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import struct
 from typing import Any
 
 from rivven.groups.events import (
+    SHARE_KEY,
     CommittedOffset,
     ConsumerStored,
     DurableEvent,
@@ -24,6 +25,7 @@ from rivven.groups.events import (
     OffsetRemoved,
     OffsetStaged,
     OffsetStored,
+    ShareStored,
 )
 from rivven.groups.group import GroupStored, StoredMember
 from rivven.machine.state_machine import JournalRecord
@@ -59,6 +61,10 @@ def encode(event: DurableEvent) -> JournalRecord:
             return TransactionalRecord.of(producer, *encode(offset))
         case TransactionEnded():
             return TransactionalRecord.of(event, None, None)
+        case ShareStored():
+            from rivven.groups.share import stored_records as share_records
+
+            return share_records.encode(event)
         case ConsumerStored():
             from rivven.groups.consumer import stored_records
 
@@ -94,6 +100,10 @@ def _decode(record: JournalRecord) -> DurableEvent | None:
         if record.value is None:
             return GroupRemoved(group_id)
         return _read_group(group_id, record.value)
+    if version == SHARE_KEY:
+        from rivven.groups.share import stored_records as share_records
+
+        return share_records.decode(record.key, record.value)
     if version in Key.__members__.values():
         from rivven.groups.consumer import stored_records
 

@@ -73,6 +73,13 @@ class ApiKey(IntEnum):
     CONSUMER_GROUP_DESCRIBE = 69
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
+    SHARE_GROUP_HEARTBEAT = 76
+    SHARE_GROUP_DESCRIBE = 77
+    SHARE_FETCH = 78
+    SHARE_ACKNOWLEDGE = 79
+    DESCRIBE_SHARE_GROUP_OFFSETS = 90
+    ALTER_SHARE_GROUP_OFFSETS = 91
+    DELETE_SHARE_GROUP_OFFSETS = 92
 
 
 class Api(NamedTuple):
@@ -148,6 +155,13 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.CONSUMER_GROUP_DESCRIBE: _api(0, 1, 0),
     ApiKey.LIST_CONFIG_RESOURCES: _api(0, 1, 0),
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _api(0, 0, 0),
+    ApiKey.SHARE_GROUP_HEARTBEAT: _api(1, 1, 0),
+    ApiKey.SHARE_GROUP_DESCRIBE: _api(1, 1, 0),
+    ApiKey.SHARE_FETCH: _api(1, 2, 0),
+    ApiKey.SHARE_ACKNOWLEDGE: _api(1, 2, 0),
+    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: _api(0, 1, 0),
+    ApiKey.ALTER_SHARE_GROUP_OFFSETS: _api(0, 0, 0),
+    ApiKey.DELETE_SHARE_GROUP_OFFSETS: _api(0, 0, 0),
 }
 """Every API this broker can decode, with the range of the first release."""
 

@@ -39,7 +39,7 @@ WRITE_HIGH_WATER_BYTES = 1 << 20
 ENDED_SECONDS_MAX = 0.5
 """The time for answers in flight after a session was ended, so that it closes within a second."""
 
-_PARKED = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
+_PARKED = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
 """Requests that may wait long for others; a draining server does not wait for them."""
 
 

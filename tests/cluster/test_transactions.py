@@ -110,6 +110,9 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
                 }
 
             assert "transaction.version" not in features() and "group.version" not in features()
+            share = m.ShareGroupHeartbeatRequest(group_id="s", member_id="m", subscribed_topic_names=["t"])
+            assert "share.version" not in features()
+            assert worst(settled(client, 1, share)) == E.UNSUPPORTED_VERSION
             member = Member(client, "g", "t")
             assert member.join() == configure(client, "g", session_timeout=50_000) == E.UNSUPPORTED_VERSION
             assert (
@@ -123,6 +126,7 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
             assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
             assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
             assert (features()["group.version"], member.join()) == (1, 0)
+            assert (features()["share.version"], worst(settled(client, 1, share))) == (1, 0)
 
 
 @pytest.mark.nightly

@@ -12,6 +12,7 @@ from rivven.protocol.api import ApiKey
 from tests.conformance import admin_calls
 from tests.conformance.answers import NOT_ASKED, CallCase, Names, no_errors
 from tests.conformance.client import batch, fetch_request, fresh, produce_request, read_all
+from tests.conformance.sharing import SHARE_CALLS
 from tests.conformance.transactional import (
     Transactional,
 )
@@ -349,6 +350,7 @@ CALLS: dict[ApiKey, CallCase] = {
         lambda version, names: m.ConsumerGroupDescribeRequest(group_ids=[names.group]),
         lambda answer, version, names: _check_assigned(answer.groups[0].members[0], version, names),
     ),
+    **SHARE_CALLS,
     ApiKey.DELETE_GROUPS: CallCase(
         lambda version, names: m.DeleteGroupsRequest(groups_names=[names.group]), no_errors
     ),

@@ -343,9 +343,8 @@ def refusal(key: ApiKey, answer: Any, names: Names) -> E | None:
         return None if answer.transaction_states else E.NONE
     if key is ApiKey.DESCRIBE_LOG_DIRS:
         return None if answer.results else E.CLUSTER_AUTHORIZATION_FAILED
-    if key in BY_ID | {ApiKey.OFFSET_COMMIT, ApiKey.OFFSET_FETCH} and E.UNKNOWN_TOPIC_ID in error_codes(
-        answer
-    ):
+    of_groups = {ApiKey.OFFSET_COMMIT, ApiKey.OFFSET_FETCH, ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE}
+    if key in BY_ID | of_groups and E.UNKNOWN_TOPIC_ID in error_codes(answer):
         return E.TOPIC_AUTHORIZATION_FAILED  # an id that one may not describe is unknown
     refused = [E(code) for code in error_codes(answer) if code in AUTHORIZATION_CODES]
     return refused[0] if refused else None

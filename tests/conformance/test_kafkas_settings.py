@@ -82,7 +82,8 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
         "metadata.version",
         "transaction.version",
         "group.version",
+        "share.version",
     ]
-    feature, transactions, groups = answer.finalized_features
-    assert (transactions.max_version_level, groups.max_version_level) == (2, 1)
+    feature, transactions, groups, shares = answer.finalized_features
+    assert (transactions.max_version_level, groups.max_version_level, shares.max_version_level) == (2, 1, 1)
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one

@@ -14,6 +14,7 @@ from rivven.protocol.codec import parse_response
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS, VALUE
 from tests.conformance.client import Client, fresh
+from tests.conformance.sharing import prepared
 from tests.conformance.transactional import (
     Transactional,
 )
@@ -73,6 +74,8 @@ def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, versi
         join = CALLS[ApiKey.CONSUMER_GROUP_HEARTBEAT].request(1, names)
         admin.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, join)
         names = dataclasses.replace(names, group=join.group_id)
+    elif "SHARE" in key.name:
+        names = prepared(admin, names, key)
     elif "TXN" in key.name or "TRANSACTIONS" in key.name:
         producer = Transactional(admin, names.group)
         assert producer.init() == producer.send(names.topic, VALUE) == producer.add_offsets(names.group) == 0

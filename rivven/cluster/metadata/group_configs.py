@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
 
@@ -13,17 +14,48 @@ from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, Nodes
 from rivven.config.broker_settings import BROKER_SETTINGS
+from rivven.config.settings import Kind, Setting
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
 GROUPS_MAX = 10_000
 NAME_CHARACTERS_MAX = 1_000
 
 SESSION, HEARTBEAT = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
+SHARE_SESSION, SHARE_HEARTBEAT = "share.session.timeout.ms", "share.heartbeat.interval.ms"
+OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
+
+_TIMES = HEARTBEAT, SESSION, SHARE_HEARTBEAT, SHARE_SESSION, "share.record.lock.duration.ms"
+"""The broker's settings give these a lower and an upper bound."""
+
+_DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
 
 GROUP_SETTINGS = {
     name: dataclasses.replace(BROKER_SETTINGS[f"group.{name}"], name=name, mutable=True)
-    for name in (HEARTBEAT, SESSION)
+    for name in (*_TIMES, "share.delivery.count.limit", "share.partition.max.record.locks")
+} | {
+    OFFSET_RESET: Setting(
+        name=OFFSET_RESET,
+        type=Kind.STRING,
+        default="latest",
+        doc="Where a share group begins: earliest, latest, or by_duration:PT1H for one hour ago.",
+        maximum=64,
+    ),
+    ISOLATION: Setting(
+        name=ISOLATION,
+        type=Kind.STRING,
+        default="read_uncommitted",
+        doc="Whether a share group gets the records of open and aborted transactions.",
+        choices=("read_uncommitted", "read_committed"),
+    ),
 }
+
+
+def duration_ms(offset_reset: str) -> int | None:
+    """The ISO 8601 duration of a `by_duration` reset, or None for any other text."""
+    if not (match := re.fullmatch(_DURATION, offset_reset)):
+        return None
+    days, hours, minutes, seconds = map(float, match.groups("0"))
+    return round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
 
 
 class AlterGroupConfigs(Struct, frozen=True):
@@ -64,6 +96,9 @@ class GroupConfigs:
     def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
         return _value(self.by_group.get(group_id, {}), name, broker)
 
+    def text(self, group_id: str, name: str) -> str:
+        return str(self.by_group.get(group_id, {}).get(name, GROUP_SETTINGS[name].default))
+
     def decide(self, command: AlterGroupConfigs, image: Image, now_ms: int) -> Decided:
         check_level(image.of(Nodes))
         if not 0 < len(command.group_id) <= NAME_CHARACTERS_MAX:
@@ -73,11 +108,16 @@ class GroupConfigs:
         current, broker = self.by_group.get(command.group_id, {}), image.broker.static
         own = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
         for name, text in sorted(own.items() - current.items()):
+            if name == OFFSET_RESET and text not in ("earliest", "latest") and duration_ms(text) is None:
+                raise InvalidConfig(f"{name}: use earliest, latest, or a duration such as by_duration:PT1H")
+            if name not in _TIMES:
+                continue
             low, high = _bounds(name, broker)
             if not low <= int(text) <= high:
                 raise InvalidConfig(f"{name}: this broker allows {low} to {high}")
-        if _value(own, HEARTBEAT, broker) >= _value(own, SESSION, broker):
-            raise InvalidConfig(f"{HEARTBEAT} must be less than {SESSION}")
+        for heartbeat, session in ((HEARTBEAT, SESSION), (SHARE_HEARTBEAT, SHARE_SESSION)):
+            if _value(own, heartbeat, broker) >= _value(own, session, broker):
+                raise InvalidConfig(f"{heartbeat} must be less than {session}")
         if own and not current and len(self.by_group) >= GROUPS_MAX:
             raise RivvenError(f"at most {GROUPS_MAX} groups can have settings", ErrorCode.POLICY_VIOLATION)
         if command.validate_only or own == current:
@@ -103,5 +143,7 @@ def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:
 def _value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
     if name not in own:
         return int(broker[f"group.{name}"])
+    if name not in _TIMES:
+        return int(own[name])
     low, high = _bounds(name, broker)  # They may have changed since the value was set.
     return max(low, min(int(own[name]), high))

@@ -161,8 +161,14 @@ class GroupRoutes:
         return nodes[shard_of(group, len(nodes))]
 
     async def _listed(self, call: AdminRequest, node: int) -> dict[str, Any]:
+        """Share groups are left out, because they have no committed offsets to show or reset."""
         response = checked(await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node))
-        return {group.group_id: group async for some in this_turn().slices(response.groups) for group in some}
+        return {
+            group.group_id: group
+            async for some in this_turn().slices(response.groups)
+            for group in some
+            if group.group_type != "Share"
+        }
 
     async def _members(self, call: AdminRequest, group: Any, node: int) -> list[Any] | None:
         """None if they are refused, as they are when one reads a topic that the caller may not see."""

@@ -1,0 +1,211 @@
+"""One ShareFetch on its way to records: ask the coordinator where to read, read, and have it lock them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from rivven.api.fetch import MAX_WAIT_MS
+from rivven.api.memory import MemoryBudget
+from rivven.api.share.answer import Answer
+from rivven.api.share.reading import Found, Reading
+from rivven.api.share.relay import Relay
+from rivven.api.share.sessions import ShareSession
+from rivven.cluster.metadata.group_configs import ISOLATION, OFFSET_RESET, GroupConfigs
+from rivven.cluster.partition import Partition
+from rivven.cluster.waiting import FetchWaiter
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
+from rivven.groups.share.commands import Acquire, Look, Place, Position
+from rivven.groups.share.delivery import size
+
+RECORD_LIMIT = 1
+"""The acquire mode in which max_records is exact (KIP-1206)."""
+
+LOOK_SECONDS = 1.0
+"""A parked fetch asks again this often, because nothing announces an expired lock or a new coordinator."""
+
+PLACES_PER_LOOK = 64
+PLACES_PER_COMMAND = 16
+"""Even the largest windows of so many partitions stay below 16 MiB, the most that a group writes at once."""
+
+
+class Line(asyncio.Lock):
+    """A group's fetches on this node. They take turns, or all of them would read the same records."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiters: set[FetchWaiter] = set()
+
+
+class Acquisition:
+    def __init__(
+        self, relay: Relay, budget: MemoryBudget, session: ShareSession, request: Any, answer: Answer
+    ) -> None:
+        self._relay = relay
+        self._budget = budget
+        self._session = session
+        self._epoch = session.epoch
+        self._request = request
+        self._answer = answer
+        configs, group_id = relay.image().of(GroupConfigs), request.group_id
+        committed_only = configs.text(group_id, ISOLATION) == "read_committed"
+        self._reading = Reading(configs.text(group_id, OFFSET_RESET), committed_only, answer.context.now_ms)
+        self._places: dict[Any, Place] = {}
+        """By partition, for those that wake this fetch."""
+        self._waiter = FetchWaiter()
+        self._tried: dict[Place, Position] = {}
+        self.sent: dict[str, int] = {}
+        """Bytes by topic."""
+
+    async def run(self, line: Line) -> None:
+        """Fill the answer, or wait until its time is up."""
+        loop, request, waiter = asyncio.get_running_loop(), self._request, self._waiter
+        deadline = loop.time() + min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000
+        look_at = 0.0
+        line.waiters.add(waiter)
+        try:
+            while True:
+                woken, moved, now = waiter.arm(), waiter.take_moved(), loop.time()
+                places = [self._places[each] for each in moved if each in self._places]
+                if now >= look_at or request.min_bytes > 1:
+                    places, look_at = list(self._session.places), now + LOOK_SECONDS
+                await self._in_turn(line, places, deadline)
+                if self._answer.due or now >= deadline:
+                    return
+                await asyncio.wait([woken], timeout=min(deadline, look_at) - loop.time())
+                this_turn().again()
+        finally:
+            line.waiters.remove(waiter)
+            for partition in self._places:
+                partition.remove_fetch_waiter(waiter)
+
+    async def _in_turn(self, line: Line, places: list[Place], deadline: float) -> None:
+        loop, answer, request = asyncio.get_running_loop(), self._answer, self._request
+        if not places:
+            return
+        try:
+            async with asyncio.timeout_at(deadline + LOOK_SECONDS):
+                await line.acquire()
+        except TimeoutError:
+            return
+        try:
+            this_turn().again()
+            if not answer.may_still_read(request.group_id):
+                raise RivvenError("not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)
+            if self._session.epoch != self._epoch:  # The member has given this request up.
+                answer.due = True
+                return
+            await answer.authorise(places, self._relay.image())
+            self._tried.clear()
+            min_bytes = min(request.min_bytes, request.max_bytes) if loop.time() < deadline else 0
+            turn_end = loop.time() + LOOK_SECONDS
+            # Clients know no error of a coordinator here. Their heartbeats tell them what is wrong.
+            with suppress(RivvenError):
+                while await self._attempt(places, min_bytes) and loop.time() < turn_end:
+                    pass
+        finally:
+            line.release()
+
+    async def _attempt(self, places: list[Place], min_bytes: int) -> bool:
+        """Returns whether a window may have moved without a delivery, so that another attempt is useful."""
+        ready: list[tuple[Place, Partition, Position]] = []
+        request, adjusted = self._request, False
+        async for some in this_turn().slices(places, PLACES_PER_LOOK):
+            led = {place: partition for place in some if (partition := self._led(place)) is not None}
+            positions = await self._relay.ask(request.group_id, Look(request.member_id, list(led)))
+            adjustments = {}
+            for (place, partition), position in zip(led.items(), positions, strict=True):
+                if self._tried.get(place) == position:
+                    continue  # This turn has tried it already, in vain.
+                try:
+                    if offer := await self._reading.adjustment(partition, position):
+                        self._tried[place], adjustments[place] = position, Found(offer)
+                    elif position.offset is not None and position.offset < self._reading.bound(partition):
+                        ready.append((place, partition, position))
+                except RivvenError as error:
+                    self._answer.fail(place, error.code)
+            async for part in this_turn().slices(adjustments.items(), PLACES_PER_COMMAND):
+                await self._offer(dict(part))
+                adjusted = True
+            if len(ready) >= PLACES_PER_COMMAND and min_bytes <= 1 and not adjusted:
+                break
+        if not ready or not await self._enough(ready, min_bytes):
+            return adjusted
+        await self._deliver(ready[:PLACES_PER_COMMAND])
+        return not self.sent
+
+    def _led(self, place: Place) -> Partition | None:
+        try:
+            if code := self._answer.refused.get(place[0]):
+                raise RivvenError("the topic cannot be read", code)
+            partition = self._relay.led(place)
+        except RivvenError as error:
+            self._answer.fail(place, error.code)
+            return None
+        if partition not in self._places:
+            self._places[partition] = place
+            partition.add_fetch_waiter(self._waiter)
+        # A new leader does not know the latest offset until its followers have fetched.
+        return partition if partition.high_watermark >= partition.epoch_start else None
+
+    async def _enough(self, ready: list[tuple[Place, Partition, Position]], min_bytes: int) -> bool:
+        if min_bytes <= 1 or self._answer.due:
+            return True
+        async for some in this_turn().slices(ready, PLACES_PER_COMMAND):
+            for _, partition, position in some:
+                bound = self._reading.bound(partition)
+                min_bytes -= partition.log.reader.bytes_available(position.offset or 0, bound, min_bytes)
+                if min_bytes <= 0:
+                    return True
+        return False
+
+    async def _deliver(self, ready: list[tuple[Place, Partition, Position]]) -> None:
+        lease = self._answer.context.lease = self._budget.take_share(max(self._request.max_bytes, 1), 1)
+        finds, used, wanted, turn = {}, 0, self._request.max_records, this_turn()
+        try:
+            for place, partition, position in ready:
+                self._tried[place] = position
+                try:
+                    if found := await self._reading.read(
+                        partition, position, lease.granted - used, wanted, not used
+                    ):
+                        finds[place] = found
+                        used += sum(map(len, found.batches))
+                        wanted -= size(found.offer.batches)
+                except OffsetOutOfRange:
+                    pass  # Retention has just moved the log start, which the next attempt follows.
+                except RivvenError as error:
+                    self._answer.fail(place, error.code)
+                if wanted <= 0 or used >= lease.granted:
+                    break
+                if turn.over():
+                    await turn.next()
+            lease.settle(used)
+            await self._offer(finds)
+        finally:
+            lease.settle(sum(self.sent.values()))
+
+    async def _offer(self, finds: dict[Place, Found]) -> None:
+        if not finds:
+            return
+        request, answer, session = self._request, self._answer, self._session
+        offers = [(place, found.offer) for place, found in finds.items()]
+        command = Acquire(
+            request.member_id, offers, request.max_records, request.share_acquire_mode == RECORD_LIMIT
+        )
+        for place, runs in zip(finds, await self._relay.ask(request.group_id, command), strict=True):
+            if runs:
+                entry, name, answer.due = answer.entry(place), answer.names[place[0]], True
+                entry.error_code, entry.records = ErrorCode.NONE, finds[place].holding(runs)
+                entry.acquired_records = [
+                    answer.response.AcquiredRecords(
+                        first_offset=run.first, last_offset=run.end - 1, delivery_count=run.deliveries
+                    )
+                    for run in runs
+                ]
+                self.sent[name] = self.sent.get(name, 0) + len(entry.records)
+                session.served.add(place)
+                if place in session.places:
+                    session.places[place] = session.places.pop(place)

@@ -1,0 +1,174 @@
+"""ShareFetch (78) and ShareAcknowledge (79). Both need Read on the group and on each topic."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import groupby
+from typing import Any
+from weakref import WeakValueDictionary
+
+from rivven.api.context import RequestContext
+from rivven.api.memory import MemoryBudget
+from rivven.api.share.acquiring import PLACES_PER_COMMAND, RECORD_LIMIT, Acquisition, Line
+from rivven.api.share.answer import Answer
+from rivven.api.share.groups import check_ids
+from rivven.api.share.relay import Relay
+from rivven.api.share.sessions import CLOSE, OPEN, PARTITIONS_MAX, ShareSession, ShareSessions
+from rivven.api.topology import LEADER_MOVED, Topology
+from rivven.cluster.metadata.group_configs import check_level
+from rivven.config.broker_settings import SHARE_LOCKS_MAX
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.groups.share.commands import Acknowledge, Place
+from rivven.groups.share.delivery import Span, Verdict
+from rivven.groups.share.groups import setting
+from rivven.telemetry import Metrics
+
+ACKNOWLEDGE_SECONDS = 10.0
+"""How long acknowledgements wait for a coordinator, so that most of them outlive its fail-over."""
+
+RETRY_SECONDS = 0.1
+
+
+class ShareFetchHandler:
+    def __init__(self, relay: Relay, budget: MemoryBudget, topology: Topology, metrics: Metrics) -> None:
+        broker: Any = relay.image().broker.static
+        self._relay = relay
+        self._budget = budget
+        self._topology = topology
+        self._metrics = metrics
+        self._bytes_max = broker["fetch.max.bytes"]
+        self._sessions = ShareSessions(broker["group.share.max.share.sessions"])
+        self._lines: WeakValueDictionary[str, Line] = WeakValueDictionary()
+
+    async def handle(self, context: RequestContext, request: Any) -> Any:
+        answer, image = Answer(context), self._relay.image()
+        try:
+            check_level(image.nodes)
+            check_ids(request.group_id, request.member_id)
+            named = await _named(request)
+            session = self._session(answer, request, named)
+            fetches = answer.fetching and session.epoch != CLOSE and not request.is_renew_ack
+            acquisition = Acquisition(self._relay, self._budget, session, request, answer)
+            await answer.authorise(named, image)
+            await self._acknowledge(answer, request, named, session)
+            if fetches and request.max_records > 0:
+                request.max_bytes = min(request.max_bytes, self._bytes_max)
+                await acquisition.run(self._lines.setdefault(request.group_id, Line()))
+                context.fetched = acquisition.sent
+                self._metrics.fetched(sum(acquisition.sent.values()))
+        except RivvenError as error:
+            return type(answer.response)(error_code=error.code, error_message=error.message)
+        if not answer.refused.keys().isdisjoint(answer.names):
+            self._metrics.denied(context.api_key)
+        response, listener = answer.response, context.session.listener
+        async for some in this_turn().slices(answer.entries.items()):
+            for (topic_id, index), entry in some:
+                if entry.error_code in LEADER_MOVED:
+                    self._topology.name_leader(response, entry, answer.names[topic_id], index, listener)
+        response.acquisition_lock_timeout_ms = setting(
+            image, request.group_id, "share.record.lock.duration.ms"
+        )
+        return response
+
+    def _session(self, answer: Answer, request: Any, named: dict[Place, list[Any]]) -> ShareSession:
+        epoch, connection, subject = (
+            request.share_session_epoch,
+            answer.context.session,
+            answer.context.subject,
+        )
+        assert subject is not None
+        if epoch == OPEN and not answer.fetching:
+            raise RivvenError("only a fetch opens a session", ErrorCode.INVALID_SHARE_SESSION_EPOCH)
+        if epoch == OPEN and any(named.values()):
+            raise InvalidRequest("the first request of a session cannot acknowledge")
+        if answer.fetching:
+            _check_size(request.forgotten_topics_data)
+            if request.share_acquire_mode not in (0, RECORD_LIMIT):
+                raise InvalidRequest("the acquire mode is not known")
+        key = subject.principal, request.group_id, request.member_id
+        session = self._sessions.advance(key, epoch, connection.id)
+        if answer.fetching and epoch != CLOSE:
+            before = len(session.places)
+            session.places.update(dict.fromkeys(named))
+            for topic in request.forgotten_topics_data:
+                for index in topic.partitions:
+                    session.places.pop((topic.topic_id, index), None)
+            if epoch == OPEN or len(session.places) > before:
+                self._sessions.keep(key, session, lambda: {each.id for each in connection.sessions.all()})
+            if len(session.served) > 2 * len(session.places) + PLACES_PER_COMMAND:
+                session.served.intersection_update(session.places)  # The other locks expire by themselves.
+        return session
+
+    async def _acknowledge(
+        self, answer: Answer, request: Any, named: dict[Place, list[Any]], session: ShareSession
+    ) -> None:
+        closing, turn = request.share_session_epoch == CLOSE, this_turn()
+        valid: dict[Place, list[Span]] = {place: [] for place in session.served} if closing else {}
+        for place, batches in named.items():
+            answer.entry(place)
+            if batches:
+                if place[0] not in answer.refused and (spans := _spans(batches, request.is_renew_ack)):
+                    valid[place] = spans
+                else:
+                    answer.acknowledged(place, answer.refused.get(place[0], ErrorCode.INVALID_REQUEST))
+            if turn.over():
+                await turn.next()
+        deadline = asyncio.get_running_loop().time() + ACKNOWLEDGE_SECONDS
+        async for some in turn.slices(valid.items(), PLACES_PER_COMMAND):
+            codes = await self._submit(
+                request.group_id, Acknowledge(request.member_id, some, closing), deadline
+            )
+            for (place, spans), code in zip(some, codes, strict=True):
+                if spans:
+                    answer.acknowledged(place, code)
+                if line := self._lines.get(request.group_id):
+                    with suppress(RivvenError):
+                        partition = self._relay.led(place)
+                        for waiter in line.waiters:
+                            waiter.wake(partition)
+
+    async def _submit(self, group_id: str, command: Acknowledge, deadline: float) -> list[ErrorCode]:
+        while asyncio.get_running_loop().time() < deadline:
+            try:
+                return list(await self._relay.ask(group_id, command))
+            except RivvenError as error:
+                if error.code is ErrorCode.GROUP_ID_NOT_FOUND:
+                    return [ErrorCode.INVALID_RECORD_STATE] * len(command.spans)
+            await asyncio.sleep(RETRY_SECONDS)
+        return [ErrorCode.REQUEST_TIMED_OUT] * len(command.spans)
+
+
+def _check_size(topics: list[Any]) -> None:
+    if len(topics) > PARTITIONS_MAX or sum(len(topic.partitions) for topic in topics) > PARTITIONS_MAX:
+        raise InvalidRequest(f"a request names at most {PARTITIONS_MAX} partitions")
+
+
+async def _named(request: Any) -> dict[Place, list[Any]]:
+    """The partitions of a request, each with its acknowledgements."""
+    _check_size(request.topics)
+    named: dict[Place, list[Any]] = {}
+    async for some in this_turn().slices(
+        (topic, each) for topic in request.topics for each in topic.partitions
+    ):
+        for topic, each in some:
+            named.setdefault((topic.topic_id, each.partition_index), []).extend(each.acknowledgement_batches)
+    return named
+
+
+def _spans(batches: list[Any], may_renew: bool) -> list[Span] | None:
+    """None if the acknowledgements are malformed, or cover more records than anybody can hold."""
+    spans, end, total = [], 0, 0
+    for batch in batches:
+        kinds, count = batch.acknowledge_types, batch.last_offset - batch.first_offset + 1
+        total += count
+        if batch.first_offset < end or count < 1 or total > SHARE_LOCKS_MAX or len(kinds) not in (1, count):
+            return None
+        end = batch.first_offset
+        for kind, same in groupby(kinds):
+            if not Verdict.GAP <= kind <= (Verdict.RENEW if may_renew else Verdict.REJECT):
+                return None
+            first, end = end, end + (count if len(kinds) == 1 else len(list(same)))
+            spans.append(Span(first, end, Verdict(kind)))
+    return spans

@@ -1,0 +1,120 @@
+"""ShareGroupHeartbeat (76) and ShareGroupDescribe (77). Both also need Describe on the topics they name."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.api.consumer_groups import require_describe
+from rivven.api.context import RequestContext
+from rivven.api.share.relay import Relay
+from rivven.core.turns import this_turn
+from rivven.errors import InvalidRequest, RivvenError
+from rivven.groups.settings import name_fits
+from rivven.groups.share.commands import JOIN, LEAVE, Beat, Describe, Member
+from rivven.groups.share.groups import ShareGroup, setting
+from rivven.protocol import messages as m
+from rivven.types import ResourceType
+
+MEMBER_ID_BYTES_MAX = 64
+"""It is stored with every lock. Clients send a UUID."""
+
+TOPICS_MAX = 1_000
+TOPIC_CHARACTERS_MAX = 249
+
+_Beat = m.ShareGroupHeartbeatResponse
+_Described = m.ShareGroupDescribeResponse
+
+
+def check_ids(group_id: str | None, member_id: str | None) -> None:
+    if not group_id or not name_fits(group_id):
+        raise InvalidRequest("the group id is empty or too long")
+    if not member_id or len(member_id.encode()) > MEMBER_ID_BYTES_MAX:
+        raise InvalidRequest(f"a member id has 1 to {MEMBER_ID_BYTES_MAX} bytes")
+
+
+async def heartbeat(relay: Relay, context: RequestContext, request: Any) -> Any:
+    names, epoch = request.subscribed_topic_names, request.member_epoch
+    response = _Beat(member_id=request.member_id, member_epoch=LEAVE)
+    try:
+        check_ids(request.group_id, request.member_id)
+        if epoch < LEAVE or (epoch == JOIN and not names) or not name_fits(request.rack_id):
+            raise InvalidRequest("the epoch or the rack is not valid, or a join names no topic")
+        if names is not None:
+            if len(names) > TOPICS_MAX or any(len(name) > TOPIC_CHARACTERS_MAX for name in names):
+                raise InvalidRequest(f"a topic's name is too long, or there are more than {TOPICS_MAX}")
+            names = tuple(sorted(set(names)))
+            await require_describe(context, names)
+        beat = Beat(
+            request.member_id,
+            epoch,
+            names,
+            request.rack_id,
+            context.client_id or "",
+            f"/{context.session.host}",
+        )
+        member: Member | None = await relay.ask_here(request.group_id, beat)
+        if member is None:
+            return response
+        if names is None and member.epoch != epoch:
+            await require_describe(context, member.names)
+    except RivvenError as error:
+        return _Beat(error_code=error.code, error_message=error.message)
+    response.member_epoch = member.epoch
+    response.heartbeat_interval_ms = setting(relay.image(), request.group_id, "share.heartbeat.interval.ms")
+    if names is not None or member.epoch != epoch:
+        topics = [
+            _Beat.TopicPartitions(topic_id=key, partitions=list(range(count)))
+            for key, count in member.assigned
+        ]
+        response.assignment = _Beat.Assignment(topic_partitions=topics)
+    return response
+
+
+async def describe(relay: Relay, context: RequestContext, request: Any) -> Any:
+    response, turn = _Described(), this_turn()
+    for group_id in dict.fromkeys(request.group_ids):
+        try:
+            entry = await _described(relay, context, await relay.ask_here(group_id, Describe()))
+            if request.include_authorized_operations:
+                entry.authorized_operations = context.access.authorized_operations(
+                    ResourceType.GROUP, group_id
+                )
+        except RivvenError as error:
+            entry = _Described.Group(error_code=error.code, error_message=error.message, group_id=group_id)
+        response.groups.append(entry)
+        if turn.over():
+            await turn.next()
+    return response
+
+
+async def _described(relay: Relay, context: RequestContext, group: ShareGroup) -> Any:
+    entry = _Described.Group(
+        group_id=group.group_id,
+        group_state=group.state,
+        group_epoch=group.epoch,
+        assignment_epoch=group.epoch,
+        assignor_name="simple",
+    )
+    topics, named = relay.image().topics_by_id, set[str]()
+    async for ((member_id, member),) in this_turn().slices(group.members.items(), 1):
+        named.update(member.names)
+        assigned = [
+            _Described.TopicPartitions(
+                topic_id=key, topic_name=topics[key].name, partitions=list(range(count))
+            )
+            for key, count in member.assigned
+            if key in topics
+        ]
+        entry.members.append(
+            _Described.Member(
+                member_id=member_id,
+                rack_id=member.rack_id,
+                member_epoch=member.epoch,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                subscribed_topic_names=list(member.names),
+                assignment=_Described.Assignment(topic_partitions=assigned),
+            )
+        )
+    await require_describe(context, named)
+    return entry

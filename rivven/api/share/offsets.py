@@ -1,0 +1,117 @@
+"""DescribeShareGroupOffsets (90), AlterShareGroupOffsets (91) and DeleteShareGroupOffsets (92)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.listing import visible_names
+from rivven.api.share.relay import Relay
+from rivven.core.turns import pausing, this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.settings import name_fits
+from rivven.groups.share.commands import Describe, Place, SetWindows
+from rivven.groups.share.delivery import Window, current
+from rivven.groups.share.groups import terms_of
+from rivven.protocol import messages as m
+from rivven.types import Operation, ResourceType
+
+_Described = m.DescribeShareGroupOffsetsResponse
+_Altered = m.AlterShareGroupOffsetsResponse
+_Deleted = m.DeleteShareGroupOffsetsResponse
+
+
+async def describe(relay: Relay, context: RequestContext, request: Any) -> Any:
+    """Needs Describe on each topic. A partition that the group has not begun has the offset -1."""
+    response, seen = _Described(), set[str]()
+    async for (asked,) in this_turn().slices(request.groups, 1):
+        if asked.group_id in seen:
+            continue
+        seen.add(asked.group_id)
+        entry, windows = _Described.Group(group_id=asked.group_id), {}
+        response.groups.append(entry)
+        try:
+            windows = (await relay.ask_here(asked.group_id, Describe())).windows
+        except RivvenError as error:
+            if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
+                entry.error_code, entry.error_message = error.code, error.message
+                continue
+        entry.topics = await _topics(relay, context, asked, windows)
+    return response
+
+
+async def _topics(
+    relay: Relay, context: RequestContext, asked: Any, windows: dict[Place, Window]
+) -> list[Any]:
+    image, ends, entries = relay.image(), await relay.ends(windows), []
+    terms = terms_of(image, asked.group_id, "", context.now_ms)
+    wanted: dict[str, list[int]] = {}
+    async for each in pausing(asked.topics or ()):
+        wanted.setdefault(each.topic_name, []).extend(each.partitions)
+    if asked.topics is None:
+        async for topic_id, index in pausing(windows):
+            if topic := image.topics_by_id.get(topic_id):
+                wanted.setdefault(topic.name, []).append(index)
+        visible = await visible_names(context.access, Operation.DESCRIBE, ResourceType.TOPIC, list(wanted))
+        wanted = {name: sorted(wanted[name]) for name in sorted(visible)}
+    async for name, indexes in pausing(wanted.items()):
+        entries.append(entry := _Described.Topic(topic_name=name))
+        allowed = context.access.allowed(Operation.DESCRIBE, ResourceType.TOPIC, name)
+        if allowed and name in image.topics:
+            entry.topic_id = image.topics[name].topic_id
+        async for (index,) in this_turn().slices(indexes, 1):
+            part = _Described.Partition(partition_index=index, start_offset=-1, leader_epoch=-1)
+            entry.partitions.append(part)
+            if not allowed:
+                part.error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            elif (place := (entry.topic_id, index)) in windows:
+                window = current(windows[place], terms)
+                part.start_offset, part.leader_epoch = window.start, window.leader_epoch
+                part.lag = window.lag(*ends[place]) if place in ends else -1
+    return entries
+
+
+async def alter(relay: Relay, _context: RequestContext, request: Any) -> Any:
+    """It creates the group if there is none, so that an operator can choose where a new group begins."""
+    if not request.group_id or not name_fits(request.group_id):
+        return _Altered(error_code=ErrorCode.INVALID_GROUP_ID)
+    response = _Altered()
+    windows: dict[Place, Window | None] = {}
+    async for asked in pausing(request.topics):
+        topic = relay.image().topics.get(asked.topic_name)
+        entry = _Altered.Topic(topic_name=asked.topic_name, topic_id=topic.topic_id if topic else m.NULL_UUID)
+        response.responses.append(entry)
+        async for each in pausing(asked.partitions):
+            entry.partitions.append(part := _Altered.Partition(partition_index=each.partition_index))
+            if topic is None or not 0 <= each.partition_index < topic.partitions:
+                part.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            elif each.start_offset < 0:
+                part.error_code, part.error_message = ErrorCode.INVALID_REQUEST, "the offset is negative"
+            else:
+                windows[topic.topic_id, each.partition_index] = Window(each.start_offset)
+    try:
+        await relay.ask_here(request.group_id, SetWindows(windows))
+    except RivvenError as error:
+        return _Altered(error_code=error.code, error_message=error.message)
+    return response
+
+
+async def delete(relay: Relay, _context: RequestContext, request: Any) -> Any:
+    response, chosen = _Deleted(), set()
+    try:
+        windows = (await relay.ask_here(request.group_id, Describe())).windows
+        begun = {topic_id for topic_id, _ in windows}
+        async for asked in pausing(request.topics):
+            response.responses.append(entry := _Deleted.Topic(topic_name=asked.topic_name))
+            if (topic := relay.image().topics.get(asked.topic_name)) and topic.topic_id in begun:
+                entry.topic_id = topic.topic_id
+                chosen.add(topic.topic_id)
+            else:
+                entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                entry.error_message = "the group has no offsets of this topic"
+        await relay.ask_here(
+            request.group_id, SetWindows({place: None for place in windows if place[0] in chosen})
+        )
+    except RivvenError as error:
+        return _Deleted(error_code=error.code, error_message=error.message)
+    return response

@@ -1,0 +1,105 @@
+"""Reads a partition for a share group, and describes to its coordinator what can be delivered."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.group_configs import duration_ms
+from rivven.cluster.partition import Partition
+from rivven.errors import NotLeaderOrFollower
+from rivven.groups.share.commands import Position
+from rivven.groups.share.delivery import Offer, Run, Span
+from rivven.log.aborted import AbortedBatches
+from rivven.records.batch import iterate_batches
+
+READ_BYTES_MAX = 1 << 20
+BATCHES_MAX = 500
+"""The bounds of one read, which keep its work on the event loop near a millisecond."""
+
+
+class Found(NamedTuple):
+    offer: Offer
+    batches: Sequence[bytes] = ()
+
+    def holding(self, runs: Sequence[Run]) -> bytes:
+        """The batches that have records of these runs."""
+        ends = [run.end for run in runs]
+        return b"".join(
+            batch
+            for span, batch in zip(self.offer.batches, self.batches, strict=True)
+            if (at := bisect_right(ends, span.first)) < len(runs) and runs[at].first < span.end
+        )
+
+
+class Reading(NamedTuple):
+    """How one group reads."""
+
+    offset_reset: str
+    committed_only: bool
+    now_ms: int
+
+    def bound(self, partition: Partition) -> int:
+        return partition.last_stable_offset if self.committed_only else partition.high_watermark
+
+    async def adjustment(self, partition: Partition, position: Position) -> Offer | None:
+        """An offer without records, if the window must first begin, or follow a new leader or log start."""
+        (offset, known), epoch, start = position, partition.leader_epoch, partition.log_start_offset
+        if known is None:
+            first = await self._beginning(partition)
+            return Offer(epoch, start, first, first)
+        if 0 <= known < epoch:
+            end = partition.log.epoch_end_offset(known)[1]
+            return Offer(epoch, start, start, start, (), known, end if end >= 0 else None)
+        return Offer(epoch, start, start, start, (), known) if offset is not None and offset < start else None
+
+    async def _beginning(self, partition: Partition) -> int:
+        if self.offset_reset == "earliest":
+            return partition.log_start_offset
+        bound, age_ms = self.bound(partition), duration_ms(self.offset_reset)
+        if age_ms is None:
+            return bound
+        found = await partition.log.reader.offset_for_timestamp(max(0, self.now_ms - age_ms), bound)
+        return bound if found is None else found[0]
+
+    async def read(
+        self, partition: Partition, position: Position, bytes_max: int, records_max: int, at_least_one: bool
+    ) -> Found | None:
+        """Markers and aborted batches are left out, because share consumers do not filter."""
+        log, offset, bound = partition.log, position.offset, self.bound(partition)
+        if offset is None or offset >= bound or position.leader_epoch not in (-1, partition.leader_epoch):
+            return None
+        offer = Offer(
+            partition.leader_epoch, partition.log_start_offset, offset, offset, (), position.leader_epoch
+        )
+        transactions = log.transactions if self.committed_only else None
+        forgotten_end = transactions.forgotten_end if transactions else 0
+        bytes_max = min(bytes_max, READ_BYTES_MAX)
+        result = log.reader.read(offset, bytes_max, bound, at_least_one=at_least_one)
+        if result is None:
+            result = await log.reader.read_cold(offset, bytes_max, bound, at_least_one=at_least_one)
+        aborted, buffers = AbortedBatches(()), result.buffers
+        if transactions and result.size:
+            listed, buffers = await log.reader.with_aborted(
+                offset, result.next_offset, buffers, forgotten_end
+            )
+            if log.transactions is not transactions:
+                return None  # The list may no longer match the batches.
+            aborted = AbortedBatches(listed)
+        if not partition.leads or partition.leader_epoch != offer.leader_epoch:
+            raise NotLeaderOrFollower
+        spans, batches, end = [], [], offset
+        data = b"".join(buffers)  # A batch may be split between buffers.
+        for at, header in islice(iterate_batches(data), BATCHES_MAX):
+            first, end = max(offset, header.base_offset), header.last_offset + 1
+            dropped = header.is_transactional and aborted.find(header.producer_id, header.base_offset)
+            if header.record_count and not header.is_control and not dropped:
+                spans.append(Span(first, end))
+                batches.append(data[at : at + header.size_bytes])
+                if (records_max := records_max - (end - first)) <= 0:
+                    break
+        return Found(replace(offer, end=end, batches=tuple(spans)), batches) if end > offset else None

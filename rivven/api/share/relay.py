@@ -1,0 +1,119 @@
+"""Carries questions between the leaders of partitions and the coordinators of share groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from msgspec import Struct, msgpack
+
+from rivven.cluster.links import Buffers, Call, Links, decoded
+from rivven.cluster.metadata.group_configs import check_level
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import pausing, this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import Refused, ShareRequest
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.share.commands import Acknowledge, Acquire, Look, Place, Position
+from rivven.groups.share.delivery import Run
+from rivven.shards.service import CoordinatorUnavailable
+
+CALL_SECONDS = 6.0
+
+
+class _Ends(Struct, frozen=True, tag=4):
+    places: list[Place]
+
+
+_Question = Look | Acquire | Acknowledge | _Ends
+_REPLIES: dict[type, Any] = {
+    Look: list[Position],
+    Acquire: list[tuple[Run, ...]],
+    Acknowledge: list[ErrorCode],
+    _Ends: list[tuple[Place, tuple[int, int]]],
+}
+
+
+class Relay:
+    """A single node has no `links`. Failures are raised as RivvenError."""
+
+    def __init__(
+        self, node_id: int, groups: GroupCoordinator, replicas: Replicas, links: Links | None
+    ) -> None:
+        self.image = groups.image
+        self._node_id = node_id
+        self._groups = groups
+        self._replicas = replicas
+        self._links = links
+
+    async def ask_here(self, group_id: str, command: Any) -> Any:
+        """The reply of the group's coordinator, which must be this node."""
+        check_level(self.image().nodes)
+        shard = self._groups.shard_of(group_id)
+        reply = await self._groups.submit_to(
+            shard, ShareRequest(group_id, command, self._groups.writable(shard))
+        )
+        if isinstance(reply, Refused):
+            raise RivvenError(reply.message, reply.error)
+        return reply
+
+    async def ask(self, group_id: str, command: _Question) -> Any:
+        """The reply of the group's coordinator, wherever that is."""
+        rows = self.image().topics[GROUP_TOPIC].rows
+        node = rows[self._groups.shard_of(group_id)].leader if rows else self._node_id
+        try:
+            return await self._call(node, group_id, command)
+        finally:
+            await this_turn().after_command()
+
+    async def ends(self, places: Iterable[Place]) -> dict[Place, tuple[int, int]]:
+        """The log start and the high watermark of each partition whose leader answers."""
+        by_node: dict[int, list[Place]] = {}
+        found: dict[Place, tuple[int, int]] = {}
+        async for place in pausing(places):
+            if (topic := self.image().topics_by_id.get(place[0])) and place[1] < topic.partitions:
+                node = topic.rows[place[1]].leader if topic.rows else self._node_id
+                by_node.setdefault(node, []).append(place)
+
+        async def ask(node: int) -> None:
+            with suppress(RivvenError):
+                found.update(await self._call(node, "", _Ends(by_node[node])))
+
+        await asyncio.gather(*map(ask, by_node))
+        return found
+
+    def led(self, place: Place) -> Partition:
+        """The partition, if this node leads it and can read it."""
+        topic = self.image().topics_by_id.get(place[0])
+        partition = None if topic is None else self._replicas.leader(topic.name, place[1])
+        if partition is None or partition.topic_id != place[0]:
+            raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_ID)
+        partition.check_online()
+        return partition
+
+    async def serve(self, body: memoryview) -> Buffers:
+        return [msgpack.encode(await self._answer(*decoded(body, tuple[str, _Question])))]
+
+    async def _call(self, node: int, group_id: str, question: _Question) -> Any:
+        if self._links is None or node == self._node_id:
+            return await self._answer(group_id, question)
+        if node < 0:
+            raise CoordinatorUnavailable
+        answer = await self._links.call(
+            node, Call.SHARE, [msgpack.encode((group_id, question))], CALL_SECONDS
+        )
+        return decoded(answer, _REPLIES[type(question)])
+
+    async def _answer(self, group_id: str, question: _Question) -> Any:
+        if not isinstance(question, _Ends):
+            return await self.ask_here(group_id, question)
+        ends = []
+        async for place in pausing(question.places):
+            with suppress(RivvenError):
+                partition = self.led(place)
+                ends.append((place, (partition.log_start_offset, partition.high_watermark)))
+        return ends

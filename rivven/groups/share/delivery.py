@@ -1,0 +1,196 @@
+"""Which records of one partition a share group has not finished, and who holds them. Pure.
+
+Every range of offsets here includes its `first` and excludes its `end`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+from msgspec import Struct
+
+
+class Verdict(IntEnum):
+    """What a member says about a record, with Kafka's codes."""
+
+    GAP = 0
+    ACCEPT = 1
+    RELEASE = 2
+    REJECT = 3
+    RENEW = 4
+
+
+class Span(NamedTuple):
+    first: int
+    end: int
+    verdict: Verdict = Verdict.ACCEPT
+    """Only acknowledgements use it."""
+
+
+class Run(NamedTuple):
+    """Neighbouring records with the same state. They are available if they have no `holder`."""
+
+    first: int
+    end: int
+    deliveries: int
+    holder: str = ""
+    until_ms: int = 0
+
+
+class Window(NamedTuple):
+    """Records from `end` on were never delivered. Those below it are finished, unless they are in `runs`."""
+
+    end: int
+    leader_epoch: int = -1
+    runs: tuple[Run, ...] = ()
+
+    @property
+    def start(self) -> int:
+        return self.runs[0].first if self.runs else self.end
+
+    def lag(self, log_start: int, log_end: int) -> int:
+        ranges = [*(run[:2] for run in self.runs), (self.end, log_end)]
+        return sum(max(0, end - max(first, log_start)) for first, end in ranges)
+
+
+class Offer(Struct, frozen=True):
+    """What a leader has found in its log: between `first` and `end`, only `batches` can be delivered."""
+
+    leader_epoch: int
+    log_start: int
+    first: int
+    end: int
+    batches: tuple[Span, ...] = ()
+    known_epoch: int | None = None
+    """The epoch that the window had when the leader looked, or None if there was no window."""
+    epoch_end: int | None = None
+    """Where that epoch ends in this leader's log, if it is an earlier one."""
+
+
+class Terms(NamedTuple):
+    """A member, the time, and the settings of its group."""
+
+    member_id: str
+    now_ms: int
+    lock_ms: int
+    deliveries_max: int
+    unfinished_max: int
+
+
+def current(window: Window, terms: Terms) -> Window:
+    """The window without the locks that have expired, and without records that had their last delivery."""
+    runs = (run if run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
+    return window._replace(runs=_joined(run for run in runs if not exhausted(run, terms)))
+
+
+def exhausted(run: Run, terms: Terms) -> bool:
+    return not run.holder and run.deliveries >= terms.deliveries_max
+
+
+def available(run: Run) -> bool:
+    return not run.holder
+
+
+def holds(run: Run, terms: Terms) -> bool:
+    return run.holder == terms.member_id
+
+
+def continues(offer: Offer, end: int) -> bool:
+    """Whether the offer leaves out no record after `end`."""
+    return offer.first <= end < offer.end
+
+
+def next_offset(window: Window, terms: Terms) -> int | None:
+    """The first offset that a member could acquire, or None while the window is full."""
+    fresh = window.end if size(window.runs) < terms.unfinished_max else None
+    return next((run.first for run in window.runs if available(run)), fresh)
+
+
+def acquire(
+    window: Window, offer: Offer, terms: Terms, wanted: int, exact: bool
+) -> tuple[Window, tuple[Run, ...]]:
+    """Lock about `wanted` of the offered records. Unless `exact`, the last batch is taken whole."""
+    runs, end = _surviving(window, offer)
+    kept: list[Run] = []
+    taken: list[Run] = []
+
+    def take(run: Run) -> int:
+        nonlocal wanted
+        stop = min(run.end, run.first + max(wanted, 0)) if exact or wanted <= 0 else run.end
+        wanted -= stop - run.first
+        taken.append(Run(run.first, stop, run.deliveries + 1, terms.member_id, terms.now_ms + terms.lock_ms))
+        return stop
+
+    inside: list[Run] = []
+    for run, read in _cut(runs, [Span(offer.first, offer.end)]):
+        (inside if read and available(run) else kept).append(run)
+    kept += [run._replace(first=take(run)) for run, batch in _cut(inside, offer.batches) if batch]
+    if continues(offer, end):
+        room = max(0, terms.unfinished_max - size(kept) - size(taken))
+        for run, batch in _cut([Run(end, offer.end, 0)], offer.batches):
+            end = take(run._replace(end=min(run.end, run.first + room))) if batch else run.end
+            room -= end - run.first if batch else 0
+            if end < run.end:
+                break
+    return Window(end, offer.leader_epoch, _joined(sorted(kept + taken))), _joined(taken)
+
+
+def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
+    """Leave out what retention has removed, and what an unclean election has replaced by other records."""
+    end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
+    runs = [
+        run._replace(first=max(run.first, 0 if run.holder else offer.log_start), end=min(run.end, end))
+        for run in window.runs
+    ]
+    return runs, max(end, offer.log_start)
+
+
+def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> Window | None:
+    """None unless the member holds every record of `spans`, which ascend and do not overlap."""
+    runs, missing = [], size(spans)
+    for run, span in _cut(window.runs, spans):
+        if span is None:
+            runs.append(run)
+        elif holds(run, terms):
+            missing -= run.end - run.first
+            if span.verdict is Verdict.RELEASE:
+                runs.append(run._replace(until_ms=0))
+            elif span.verdict is Verdict.RENEW:
+                runs.append(run._replace(until_ms=terms.now_ms + terms.lock_ms))
+    return None if missing else current(window._replace(runs=tuple(runs)), terms)
+
+
+def release_all(window: Window, terms: Terms) -> Window:
+    runs = tuple(run._replace(until_ms=0) if holds(run, terms) else run for run in window.runs)
+    return current(window._replace(runs=runs), terms)
+
+
+def size(ranges: Iterable[Run | Span]) -> int:
+    return sum(each.end - each.first for each in ranges)
+
+
+def _cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span | None]]:
+    """The runs in pieces, each with the span that covers it, if there is one."""
+    index = 0
+    for run in runs:
+        first = run.first
+        while first < run.end:
+            while index < len(spans) and spans[index].end <= first:
+                index += 1
+            span = spans[index] if index < len(spans) else Span(run.end, run.end)
+            covered = span.first <= first
+            end = min(run.end, span.end if covered else span.first)
+            yield Run(first, end, *run[2:]), span if covered else None
+            first = end
+
+
+def _joined(runs: Iterable[Run]) -> tuple[Run, ...]:
+    joined: list[Run] = []
+    for run in runs:
+        if joined and joined[-1].end == run.first and joined[-1][2:] == run[2:]:
+            joined[-1] = Run(joined[-1].first, *run[1:])
+        elif run.first < run.end:
+            joined.append(run)
+    return tuple(joined)

@@ -1,0 +1,221 @@
+"""The share groups of one group machine. Everything but the deadlines of members is durable. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import Refused, ShareRequest
+from rivven.groups.events import ShareMemberSeen, ShareStored
+from rivven.groups.group import GroupState
+from rivven.groups.share import delivery
+from rivven.groups.share.commands import (
+    JOIN,
+    LEAVE,
+    Acknowledge,
+    Acquire,
+    Beat,
+    Describe,
+    Look,
+    Member,
+    Place,
+    Position,
+    SetWindows,
+)
+from rivven.groups.share.delivery import Run, Terms, Window
+from rivven.machine.state_machine import Outcome
+from rivven.machine.timers import Timers
+
+MEMBERS_PER_WAKE = 64
+
+_LOADED = 0
+"""The deadline of a member that was read from the log. Its session begins at the first wake."""
+
+_Changes = dict[str | Place | None, Any]
+"""The keys and values of `ShareStored` events."""
+
+
+class ShareGroup(Struct):
+    group_id: str
+    epoch: int = 0
+    members: dict[str, Member] = {}
+    windows: dict[Place, Window] = {}
+
+    @property
+    def state(self) -> GroupState:
+        return GroupState.STABLE if self.members else GroupState.EMPTY
+
+    def events(self) -> list[ShareStored]:
+        items: list[tuple[Any, Any]] = [(None, self.epoch), *self.members.items(), *self.windows.items()]
+        return [ShareStored(self.group_id, *item) for item in items]
+
+    def tombstones(self) -> list[ShareStored]:
+        return [ShareStored(self.group_id, event.key, None) for event in self.events()]
+
+    def obsolete(self, image: MetadataImage) -> list[ShareStored]:
+        """Tombstones for the windows of deleted topics, and for a group that has nothing else."""
+        gone = [place for place in self.windows if place[0] not in image.topics_by_id]
+        if not self.members and len(gone) == len(self.windows):
+            return self.tombstones()
+        return [ShareStored(self.group_id, place, None) for place in gone]
+
+
+def setting(image: MetadataImage, group_id: str, name: str) -> int:
+    return image.of(GroupConfigs).value(group_id, name, image.broker.static)
+
+
+def terms_of(image: MetadataImage, group_id: str, member_id: str, now_ms: int) -> Terms:
+    names = "share.record.lock.duration.ms", "share.delivery.count.limit", "share.partition.max.record.locks"
+    return Terms(member_id, now_ms, *(setting(image, group_id, name) for name in names))
+
+
+class ShareGroups:
+    def __init__(
+        self, groups: dict[str, ShareGroup], size_max: int, image: Callable[[], MetadataImage]
+    ) -> None:
+        self._groups = groups
+        self._size_max = size_max
+        self._image = image
+        self._timers = Timers[tuple[str, str]]()
+
+    def apply(self, event: ShareStored | ShareMemberSeen) -> None:
+        if isinstance(event, ShareMemberSeen):
+            self._timers.set((event.group_id, event.member_id), event.deadline)
+            return
+        group = self._groups.setdefault(event.group_id, ShareGroup(event.group_id))
+        table: dict[Any, Any] = group.windows
+        if isinstance(event.key, str):
+            table = group.members
+            self._timers.set((event.group_id, event.key), None if event.value is None else _LOADED)
+        if event.key is None:
+            group.epoch = event.value or 0
+        elif event.value is None:
+            table.pop(event.key, None)
+        else:
+            table[event.key] = event.value
+        if not (group.epoch or group.members or group.windows):
+            del self._groups[event.group_id]
+
+    def wake(self, now_ms: int) -> Outcome:
+        due, again = self._timers.due(now_ms, MEMBERS_PER_WAKE)
+        seen = tuple(self._seen(*key, now_ms) for key in due if self._timers.get(key) == _LOADED)
+        late = tuple(ShareStored(*key, None) for key in due if self._timers.get(key) != _LOADED)
+        wakes = [each.deadline for each in seen] + ([] if again is None else [again])
+        return Outcome(late, seen, (), min(wakes, default=None))
+
+    def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now_ms: int) -> Outcome:
+        group_id, command = request.group_id, request.command
+        changes: _Changes = {}
+        try:
+            if name_taken:
+                raise RivvenError("the group is not a share group", ErrorCode.GROUP_ID_NOT_FOUND)
+            reply = self._reply(self._groups.get(group_id) or ShareGroup(group_id), command, changes, now_ms)
+            if changes and not request.writable:
+                raise RivvenError("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        except RivvenError as error:
+            return Outcome(replies=((ticket, Refused(error.message, error.code)),))
+        events = tuple(ShareStored(group_id, *change) for change in changes.items())
+        if isinstance(reply, Member):
+            seen = self._seen(group_id, command.member_id, now_ms)
+            return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
+        return Outcome(events, (), ((ticket, reply),))
+
+    def _seen(self, group_id: str, member_id: str, now_ms: int) -> ShareMemberSeen:
+        timeout_ms = setting(self._image(), group_id, "share.session.timeout.ms")
+        return ShareMemberSeen(group_id, member_id, now_ms + timeout_ms)
+
+    def _reply(self, group: ShareGroup, command: Any, changes: _Changes, now_ms: int) -> Any:
+        match command:
+            case Beat():
+                return self._beat(group, command, changes)
+            case Describe():
+                if not group.epoch:
+                    raise RivvenError("there is no such share group", ErrorCode.GROUP_ID_NOT_FOUND)
+                return ShareGroup(group.group_id, group.epoch, group.members.copy(), group.windows.copy())
+            case SetWindows(windows):
+                if group.members:
+                    raise RivvenError("the group has members", ErrorCode.NON_EMPTY_GROUP)
+                if windows:
+                    changes[None] = group.epoch + 1
+                    changes.update(windows.items())
+                return None
+        terms = terms_of(self._image(), group.group_id, command.member_id, now_ms)
+        if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.
+            return _acknowledge(group, command, changes, terms)
+        _member(group, command.member_id)
+        if isinstance(command, Look):
+            return [_position(group.windows.get(place), terms) for place in command.places]
+        return self._acquire(group, command, changes, terms)
+
+    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes) -> Member | None:
+        names, rack_id, old = beat.names or (), beat.rack_id, None
+        if beat.epoch != JOIN:
+            old = _member(group, beat.member_id)
+            if beat.epoch == LEAVE:
+                changes[beat.member_id] = None
+                return None
+            if beat.epoch not in (old.epoch, old.previous_epoch):
+                raise RivvenError("join again", ErrorCode.FENCED_MEMBER_EPOCH)
+            names, rack_id = old.names if beat.names is None else names, rack_id or old.rack_id
+        elif beat.member_id not in group.members and len(group.members) >= self._size_max:
+            raise RivvenError(
+                f"a share group has at most {self._size_max} members", ErrorCode.GROUP_MAX_SIZE_REACHED
+            )
+        topics = filter(None, map(self._image().topics.get, names))
+        assigned = tuple((topic.topic_id, topic.partitions) for topic in topics)
+        if old is not None and (old.names, old.rack_id, old.assigned) == (names, rack_id, assigned):
+            return old
+        new = Member(group.epoch + 1, beat.epoch, rack_id, beat.client_id, beat.client_host, names, assigned)
+        changes[None], changes[beat.member_id] = new.epoch, new
+        return new
+
+    def _acquire(
+        self, group: ShareGroup, command: Acquire, changes: _Changes, terms: Terms
+    ) -> list[tuple[Run, ...]]:
+        granted, wanted = [], command.records_max
+        for place, offer in command.offers:
+            old = group.windows.get(place)
+            window = old or Window(offer.first)
+            outdated = (
+                offer.known_epoch != (old and old.leader_epoch) or offer.leader_epoch < window.leader_epoch
+            )
+            runs: tuple[Run, ...] = ()
+            # The window of a topic that this node has not heard of would be taken for an obsolete one.
+            if not outdated and place[0] in self._image().topics_by_id:
+                window, runs = delivery.acquire(
+                    delivery.current(window, terms), offer, terms, wanted, command.exact
+                )
+                if window != old:
+                    changes[place] = window
+            wanted -= delivery.size(runs)
+            granted.append(runs)
+        return granted
+
+
+def _member(group: ShareGroup, member_id: str) -> Member:
+    if member_id not in group.members:
+        raise RivvenError("the group has no such member", ErrorCode.UNKNOWN_MEMBER_ID)
+    return group.members[member_id]
+
+
+def _position(window: Window | None, terms: Terms) -> Position:
+    if window is None:
+        return Position(None, None)
+    return Position(delivery.next_offset(delivery.current(window, terms), terms), window.leader_epoch)
+
+
+def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, terms: Terms) -> list[ErrorCode]:
+    codes = []
+    for place, spans in command.spans:
+        old = group.windows.get(place, Window(0))
+        done = delivery.acknowledge(delivery.current(old, terms), spans, terms)
+        codes.append(ErrorCode.NONE if done else ErrorCode.INVALID_RECORD_STATE)
+        window = delivery.release_all(done or old, terms) if command.closing else done or old
+        if window != old:
+            changes[place] = window
+    return codes

@@ -1,0 +1,98 @@
+"""Stock share consumers and Kafka's tool for share groups, over SASL_SSL, with encryption on."""
+
+import re
+from collections import Counter
+
+import pytest
+from confluent_kafka import AcknowledgeType, ShareConsumer
+
+from tests.conformance.client import Client
+from tests.conformance.encrypted import encryption
+from tests.conformance.member import listed
+from tests.conformance.sharing import ACCEPT, Sharer, configure
+from tests.conformance.transactional import Transactional, until
+from tests.interop.programs import CLIENTS
+from tests.shipped.broker import ShippedBroker
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+DELIVERIES = Counter(ACCEPT1=2501, REJECT1=1, RELEASE1=1, RELEASE2=1)
+
+
+@pytest.fixture(scope="module")
+def login(tmp_path_factory):
+    with ShippedBroker(
+        tmp_path_factory.mktemp("broker"),
+        settings={"group.share.heartbeat.interval.ms": 500},
+        extra={"storage": encryption()},
+    ) as broker:
+        yield broker.connection()
+    assert "Traceback" not in broker.logged(), broker.tail()
+
+
+@pytest.fixture
+def wire(login):
+    with Client(login) as client:
+        yield client
+
+
+@pytest.fixture
+def name(wire):
+    """A topic with an aborted transaction, and with a batch that has more records than can be locked."""
+    name, producer = wire.create_topic(partitions=2), Transactional(wire)
+    assert not configure(
+        wire, name, auto_offset_reset="earliest", delivery_count_limit=2, isolation_level="read_committed"
+    )
+    assert producer.init() == producer.send(name, b"aborted") == producer.end(commit=False) == 0
+    producer.wait_for("CompleteAbort")
+    wire.produced(name, b"ACCEPT", b"RELEASE", b"REJECT")
+    wire.produced(name, *[b"ACCEPT"] * 2500, partition=1)
+    return name
+
+
+def test_java(java, login, wire, name, tmp_path):
+    wire.produced(name, b"RENEW")
+    expected, file = DELIVERIES + Counter(RENEW1=2), login.java_file(tmp_path / "share.properties")
+    file.write_text(f"{file.read_text()}\ngroup.id={name}\ndeliveries={expected.total()}\n")
+    assert Counter(java.run_file(CLIENTS / "java/Sharing.java", tmp_path).split()) == expected
+    assert (listed(wire, name), Sharer(wire, name).progress()) == (("share", "Empty"), (6, 0))
+
+
+def test_librdkafka(login, wire, name):
+    settings, seen = {"group.id": name, "share.acknowledgement.mode": "explicit"}, Counter()
+    with ShareConsumer(login.librdkafka() | settings) as consumer:
+        consumer.subscribe([name])
+
+        def done():
+            for message in consumer.poll(0.2):
+                seen[f"{message.value().decode()}{message.delivery_count()}"] += 1
+                consumer.acknowledge(message, AcknowledgeType[message.value().decode()])
+            assert not any(consumer.commit_sync().values())
+            return seen.total() >= DELIVERIES.total()
+
+        until(done)
+    assert (seen, Sharer(wire, name).progress()) == (DELIVERIES, (5, 0))
+
+
+@pytest.mark.nightly
+def test_kafka_share_groups(java, login, wire, name, tmp_path):
+    def run(arguments):
+        file = login.java_file(tmp_path / "command.properties")
+        where = "--bootstrap-server", login.bootstrap, "--command-config", str(file)
+        done = java.tool(
+            "org.apache.kafka.tools.consumer.group.ShareGroupCommand", *where, *arguments.split()
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    member, group = Sharer(wire, name), f"--group {name}"
+    assert member.wait() and member.acknowledge((2, 2, ACCEPT)) == 0
+    assert re.search(f"{member.names.member}.*{name}:0,1", run(f"--describe --members {group}"))
+    member.beat(member_epoch=-1)
+    assert re.search(rf"{name} +Empty", run("--list --state"))
+    assert re.search(rf"{name} +0 +3 +2\b", run(f"--describe {group}"))
+    run(f"--reset-offsets --to-latest --execute --topic {name} {group}")
+    assert member.progress() == (5, 0)
+    run(f"--delete-offsets --topic {name} {group}")
+    assert member.progress() == (-1, -1)
+    assert "successful" in run(f"--delete {group}") and listed(wire, name) is None

@@ -1,0 +1,185 @@
+"""The group machine beside a model that knows each record, through crashes, late offers and a changing log.
+
+No record is lost, held twice at once, delivered after its acknowledgement, or delivered too often.
+"""
+
+import random
+from collections import Counter
+from uuid import UUID
+
+import pytest
+
+from rivven.cluster.metadata.group_configs import GroupConfigsChanged
+from rivven.cluster.metadata.topics import TopicCreated
+from rivven.groups.commands import Refused, ShareRequest
+from rivven.groups.groups import GroupMachine
+from rivven.groups.settings import GroupSettings
+from rivven.groups.share import delivery
+from rivven.groups.share.commands import Acknowledge, Acquire, Beat, Look
+from rivven.groups.share.delivery import Offer, Span, Verdict
+from rivven.machine.state_machine import Wake
+from tests.simulation.groups.consumer_world import new_image
+
+PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
+
+
+class World:
+    def __init__(self, seed):
+        self.random, self.image, self.now = random.Random(seed), new_image(), 1
+        self.image.apply(TopicCreated("t", PLACE[0], 1, {}, False))
+        settings = {"share.delivery.count.limit": DELIVERIES, "share.partition.max.record.locks": UNFINISHED}
+        self.image.apply(GroupConfigsChanged("g", settings))
+        self.journal, self.offers, self.batches = [], [], []
+        self.start = self.end = self.epoch = 0
+        self.locks, self.counts, self.finished, self.records = {}, Counter(), set(), set()
+        self.machine = GroupMachine(GroupSettings(), lambda: self.image)
+        self.join("a")
+        self.ask(Acquire("a", [(PLACE, Offer(0, 0, 0, 0))], 1, False))
+
+    def commit(self, outcome):
+        self.journal += map(self.machine.encode, outcome.events)
+        for event in (*outcome.events, *outcome.volatile):
+            self.machine.apply(event)
+
+    def ask(self, command, may_crash=False):
+        outcome = self.machine.decide(ShareRequest("g", command), 0, self.now)
+        if may_crash and self.random.random() < 0.05:
+            return self.crash()
+        self.commit(outcome)
+        ((_, reply),) = outcome.replies
+        return None if isinstance(reply, Refused) else reply
+
+    def crash(self, _member=None):
+        """The next coordinator finds a log that compaction may have cleaned."""
+        before, newest = self.machine, {record.key: record for record in self.journal}
+        self.journal = [
+            each for each in self.journal if newest[each.key] is each or self.random.random() < 0.3
+        ]
+        self.machine = GroupMachine(GroupSettings(), lambda: self.image)
+        for event in self.random.choice([map(before.decode, self.journal), before.snapshot()]):
+            self.machine.apply(event)
+        assert self.machine.share_groups == before.share_groups
+
+    def join(self, member):
+        self.ask(Beat(member, 0, ("t",)))
+
+    def wait(self, _member):
+        self.now += self.random.randrange(LOCK_MS)
+        self.commit(self.machine.decide(Wake(), None, self.now))
+
+    def produce(self, _member):
+        first, self.end = self.end, self.end + self.random.randint(1, 6)
+        if self.random.random() < 0.8:  # The others are markers and aborted records.
+            self.batches.append(Span(first, self.end))
+            self.records.update(range(first, self.end))
+
+    def clean(self, _member):
+        self.start = min(self.end, self.start + self.random.randrange(5))
+        self.batches = [batch for batch in self.batches if self.random.random() < 0.9]
+
+    def elect(self, member):
+        """An unclean election: other records will get the last offsets."""
+        self.end = end = max(self.start, self.end - self.random.randrange(8))
+        self.batches = [Span(each.first, min(each.end, end)) for each in self.batches if each.first < end]
+        for offset in range(end, end + 8):
+            self.records.discard(offset)
+            self.finished.discard(offset)
+            self.locks.pop(offset, None)
+            del self.counts[offset]
+        self.epoch += 1
+        self.join(member)
+        self.ask(Acquire(member, [(PLACE, Offer(self.epoch, 0, 0, 0, (), self.epoch - 1, end))], 1, False))
+
+    def read(self, member, ahead=0):
+        for offset, epoch in self.ask(Look(member, [PLACE])) or ():
+            first = max((offset or 0) + ahead, self.start)
+            end = min(self.end, first + self.random.randint(1, 20))
+            spans = (Span(max(each.first, first), min(each.end, end)) for each in self.batches)
+            batches = tuple(span for span in spans if span.first < span.end)
+            self.offers.append(Offer(self.epoch, self.start, first, max(first, end), batches, epoch))
+
+    def read_ahead(self, member):
+        """As a leader does that has looked before the offsets were reset."""
+        self.read(member, 3)
+
+    def holder(self, offset):
+        member, until = self.locks.get(offset, (None, 0))
+        return member if until > self.now else None
+
+    def acquire(self, member):
+        self.read(member)
+        if not self.offers:
+            return
+        offer = self.offers.pop(self.random.randrange(len(self.offers)))
+        wanted, exact = self.random.randint(1, 8), self.random.random() < 0.5
+        (runs,) = self.ask(Acquire(member, [(PLACE, offer)], wanted, exact), may_crash=True) or [()]
+        assert not exact or delivery.size(runs) <= wanted
+        for run in runs:
+            for offset in range(run.first, run.end):
+                assert offset in self.records, "not a record"
+                assert self.holder(offset) is None, "held twice"
+                assert offset not in self.finished, "delivered after its acknowledgement"
+                self.counts[offset] += 1
+                assert run.deliveries == self.counts[offset] <= DELIVERIES, "wrong count"
+                self.locks[offset] = member, self.now + LOCK_MS
+        assert sum(self.holder(offset) is not None for offset in self.locks) <= UNFINISHED
+
+    def acknowledge(self, member):
+        odds = {offset: 0.7 if self.holder(offset) == member else 0.01 for offset in sorted(self.counts)}
+        chosen = [offset for offset in odds if self.random.random() < odds[offset]]
+        spans = [Span(offset, offset + 1, self.random.choice(list(Verdict))) for offset in chosen]
+        closing = self.random.random() < 0.2
+        for code in self.ask(Acknowledge(member, [(PLACE, spans)], closing), may_crash=True) or ():
+            assert (code == 0) == all(self.holder(offset) == member for offset in chosen), "wrong answer"
+            for offset, _, verdict in () if code else spans:
+                self.locks[offset] = member, self.now + LOCK_MS * (verdict is Verdict.RENEW)
+                if verdict not in (Verdict.RENEW, Verdict.RELEASE):
+                    self.finished.add(offset)
+            if closing:
+                self.locks = {offset: lock for offset, lock in self.locks.items() if lock[0] != member}
+
+    def run(self):
+        rare = [self.crash, self.wait, self.wait, self.clean, self.elect, self.read, self.read_ahead]
+        for _ in range(150):
+            step = self.random.choice(rare + [self.join, self.produce, self.acknowledge, self.acquire] * 4)
+            step(self.random.choice("abc"))
+        self.join("a")
+        for _ in range(2000):
+            if self.machine.share_groups["g"].windows[PLACE].start >= self.end:
+                break
+            self.now += LOCK_MS
+            self.acquire("a")
+            self.acknowledge("a")
+        for batch in self.batches:
+            for offset in range(max(batch.first, self.start), batch.end):
+                assert offset in self.finished or self.counts[offset] == DELIVERIES, "lost"
+
+
+@pytest.mark.parametrize("seeds", [60, pytest.param(1000, marks=pytest.mark.nightly)])
+def test_every_record_is_finished_exactly_once(seeds):
+    for seed in range(seeds):
+        print("seed", seed)
+        World(seed).run()
+
+
+def forgetful(window, spans, terms, acknowledge=delivery.acknowledge):
+    spans = [Span(*span[:2], Verdict.RELEASE) if span.verdict is Verdict.ACCEPT else span for span in spans]
+    return acknowledge(window, spans, terms)
+
+
+@pytest.mark.parametrize(
+    ("rule", "broken", "harm"),
+    [
+        ("available", lambda run: True, "held twice|wrong answer"),
+        ("holds", lambda run, terms: True, "wrong answer|held twice"),
+        ("acknowledge", forgetful, "after its acknowledgement"),
+        ("exhausted", lambda run, terms: False, "wrong count"),
+        ("continues", lambda offer, end: True, "lost"),
+        ("_surviving", lambda window, offer: (window.runs, max(window.end, offer.log_start)), "lost|wrong"),
+    ],
+)
+def test_the_simulation_notices_a_missing_rule(monkeypatch, rule, broken, harm):
+    monkeypatch.setattr(delivery, rule, broken)
+    with pytest.raises(AssertionError, match=harm):
+        for seed in range(60):
+            World(seed).run()
