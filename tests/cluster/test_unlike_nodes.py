@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from tests.architecture.source import ROOT
 from tests.cluster.workload import Workload, roles, three_racks
+from tests.conformance.transactional import Transactional, committed_values
+from tests.shipped.broker import FAST_SETTINGS
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
 
-# Only one version can form a cluster so far, so a later one is this one with other numbers.
+LAST_OF_LEVEL_1 = "a1b1fa5"
+
+# A later version is this one with other numbers.
 LATER_VERSION = """
 import rivven
 rivven.__version__ = "99.0.0"
@@ -41,8 +48,10 @@ def refusal(node):
     return node.logged()[before:]
 
 
-def raise_level(cluster):
-    update = m.UpdateFeaturesRequest.FeatureUpdateKey(feature="rivven.cluster.version", max_version_level=3)
+def raise_level(cluster, level=3):
+    update = m.UpdateFeaturesRequest.FeatureUpdateKey(
+        feature="rivven.cluster.version", max_version_level=level
+    )
     with cluster.client() as client:
         answer = client.call(ApiKey.UPDATE_FEATURES, 2, m.UpdateFeaturesRequest(feature_updates=[update]))
     return answer.error_message if answer.error_code else "raised"
@@ -66,6 +75,39 @@ def test_a_rolling_upgrade_under_load(tmp_path, java):
         cluster[3].program = later
         cluster.start()
         load.check()
+
+
+@pytest.mark.nightly
+def test_an_encrypted_cluster_of_an_earlier_commit_is_upgraded_under_load(tmp_path):
+    earlier = tmp_path / "earlier"
+    archive = subprocess.run(
+        ["git", "archive", "--prefix=earlier/", LAST_OF_LEVEL_1], cwd=ROOT, capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip("this checkout lacks the history")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
+    cluster = three_racks(tmp_path, storage={"encryption": {"enabled": True}})
+    for node in cluster.nodes:
+        cluster[node].change(broker={k: v for k, v in FAST_SETTINGS.items() if "transaction" not in k})
+        cluster.patch(node, f"import os, sys\nsys.path[0] = os.environ['PYTHONPATH'] = {str(earlier)!r}")
+    with cluster, Workload(cluster) as load:
+        for node in cluster.nodes:
+            cluster.until(lambda: "not all nodes know level 2" in raise_level(cluster, 2), "a refusal")
+            load.burst()
+            cluster[node].program = RIVVEN
+            cluster[node].restart()
+            load.prefer_leaders()
+            load.wait_for_producers()
+            load.check()
+        cluster.until(lambda: raise_level(cluster, 2) == "raised", "level 2")
+        topic = cluster.create_topic(replicas=[[1, 2, 3]])
+        with (
+            cluster.client(1) as leader,
+            cluster.client(Transactional(leader, "first").coordinator()) as client,
+        ):
+            producer = Transactional(client, "first")
+            assert producer.init() == producer.send(topic, b"new", leader) == producer.end() == 0
+            cluster.until(lambda: committed_values(leader, topic) == [b"new"])
 
 
 @pytest.mark.nightly

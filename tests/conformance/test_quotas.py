@@ -18,6 +18,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, QuotaEntity, ResourceType
 from tests.conformance.client import Client, batch, fetch_request, fresh, produce_request
+from tests.conformance.transactional import Transactional
 from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
@@ -85,6 +86,17 @@ def throttle_of_produce(client: Client, topic: str, size: int) -> int:
     answer = client.call(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"v" * size)))
     assert answer.responses[0].partition_responses[0].error_code == 0
     return int(answer.throttle_time_ms)
+
+
+def test_records_in_a_transaction_are_charged(admin, limited):
+    topic, producer = admin.create_topic(), Transactional(limited)
+    admin.allow(limited.entity[0][1], Operation.WRITE, ResourceType.TRANSACTIONAL_ID, producer.name)
+    assert producer.init() == producer.add(topic) == 0
+    set_quotas(admin, limited.entity, producer_byte_rate=RATE / 10)
+    answer = limited.call(ApiKey.PRODUCE, 9, producer.produce_request(topic, bytes(5 * RATE)))
+    assert answer.responses[0].partition_responses[0].error_code == 0
+    assert answer.throttle_time_ms > 0
+    assert Transactional(admin, producer.name).init() == 0  # This aborts it.
 
 
 def test_a_producer_over_its_rate_is_told_and_its_connection_is_silent(

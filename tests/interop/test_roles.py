@@ -22,6 +22,8 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
+from tests.conformance.client import Client
+from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
@@ -250,6 +252,26 @@ def test_rules_for_groups_and_roles(world: World) -> None:
         "--deny",
     )
     assert world.produce(account, "invoices") is not None, "a deny wins over every allow"
+
+
+def test_explain_tells_a_transactional_producer_what_it_lacks(world: World) -> None:
+    account = world.user("biller")
+    question = (
+        "authz",
+        "explain",
+        "--action",
+        "produce",
+        "--resource",
+        "transactional-id:bills",
+        "-o",
+        "json",
+    )
+    with Client(world.broker.connection(account=account)) as client:
+        assert Transactional(client, "bills").init().name == "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"
+        (operation,) = json.loads(world.cli(*question, account=account))["operations"]
+        (command,) = (remedy["command"] for remedy in operation["remedies"] if remedy["kind"] == "acl")
+        world.cli(*command.removeprefix("rivven ").split())
+        assert Transactional(client, "bills").init() == 0
 
 
 def test_explain_names_rules_remedies_and_denials(world: World) -> None:
