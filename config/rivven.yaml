@@ -541,8 +541,8 @@ admin:
   enabled: true
   # Its address.
   bind: 127.0.0.1:9094
-  # Whether it serves the console at /console.
-  console: true
+  # Whether it serves the console at /console; by default only on a loopback address.
+  console: null
   # Host names callers may use, besides the host of bind, the advertised hosts of the listeners and, on
   # a loopback address, localhost.
   names: []

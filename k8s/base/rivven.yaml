@@ -15,5 +15,6 @@ authorization:
   super_users: [User:admin]
 admin:
   bind: 0.0.0.0:9094
+  console: true
 metrics:
   enabled: false # the Admin API has /metrics, for whoever may read them

@@ -14,5 +14,6 @@ authorization:
   super_users: [User:admin]
 admin:
   bind: 0.0.0.0:9094
+  console: true
 metrics:
   enabled: false

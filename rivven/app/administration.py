@@ -81,7 +81,8 @@ class Administration:
     @property
     def console_url(self) -> str:
         """The console for a browser on this machine; empty without one."""
-        return f"{self.url}/console" if self.url and self._config.admin and self._config.admin.console else ""
+        admin = self._config.admin
+        return f"{self.url}/console" if self.url and admin and admin.serves_console else ""
 
     def start_lines(self) -> list[str]:
         """What a development server says about its console."""

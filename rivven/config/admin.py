@@ -23,7 +23,10 @@ class AdminConfig(Strict):
 
     enabled: bool = Field(default=True, description="Whether the listener exists.")
     bind: HostPort = Field(default="127.0.0.1:9094", description="Its address.")
-    console: bool = Field(default=True, description="Whether it serves the console at /console.")
+    console: bool | None = Field(
+        default=None,
+        description="Whether it serves the console at /console; by default only on a loopback address.",
+    )
     names: list[str] = Field(
         default=[],
         max_length=NAMES_MAX,
@@ -43,6 +46,11 @@ class AdminConfig(Strict):
     def address(self) -> Address:
         """`bind`, parsed."""
         return parse_address(self.bind)
+
+    @property
+    def serves_console(self) -> bool:
+        """The console shows messages, so an upgrade must not open it to a network unasked."""
+        return self.address.loopback if self.console is None else self.console
 
     @property
     def own_names(self) -> frozenset[str]:

@@ -14,6 +14,7 @@ from dataclasses import replace
 import pytest
 from confluent_kafka import Consumer, Producer
 
+from rivven.config.admin import AdminConfig
 from rivven.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, batch, fresh, now_ms
@@ -401,6 +402,12 @@ def test_the_development_server_names_the_console_and_imports_it_only_when_opene
         assert "rivven.http.console" not in dev.printed()
         assert Visitor(web).get("/me")["principal"] == "user:admin"
         assert "rivven.http.console" in dev.printed()
+
+
+def test_a_network_gets_it_only_on_request():
+    assert AdminConfig().serves_console
+    assert not AdminConfig(bind="0.0.0.0:9094").serves_console
+    assert AdminConfig(bind="0.0.0.0:9094", console=True).serves_console
 
 
 def test_it_can_be_switched_off(tmp_path):
