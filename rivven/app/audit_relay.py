@@ -127,12 +127,12 @@ class AuditRelay:
 async def _last_number(partition: Partition, key: bytes, end: int) -> int | None:
     offset, last = max(partition.log_start_offset, end - LOOK_BACK_RECORDS), b""
     while offset < end and (buffers := (await partition.read_from(offset, _READ_BYTES)).buffers):
-        for buffer in buffers:
-            for position, header in iterate_batches(buffer):
-                *_, record = read_records(buffer, position, header)  # A batch has the lines of one node.
-                if record.key == key and header.base_offset < end:
-                    last = bytes(record.value or b"")
-                offset = header.base_offset + header.last_offset_delta + 1
+        buffer = b"".join(buffers)
+        for position, header in iterate_batches(buffer):
+            *_, record = read_records(buffer, position, header)  # A batch has the lines of one node.
+            if record.key == key and header.base_offset < end:
+                last = bytes(record.value or b"")
+            offset = header.base_offset + header.last_offset_delta + 1
         await asyncio.sleep(0)
     line = numbered(last)
     return None if line is None else line.sequence

@@ -344,10 +344,9 @@ async def _last_number(partition: Partition) -> int | None:
     if end <= partition.log_start_offset:
         return None
     await partition.wait_committed(end - 1)
-    result = await partition.read_from(end - 1, 1)
+    buffer = b"".join((await partition.read_from(end - 1, 1)).buffers)
     found = [
         numbered(bytes(record.value or b""))
-        for buffer in result.buffers
         for position, header in iterate_batches(buffer)
         for record in read_records(buffer, position, header)
     ]

@@ -117,9 +117,8 @@ class PartitionJournal(Journal):
             result = await store.read_from(offset, LOAD_BYTES)
             if not result.size:
                 break  # compaction took everything up to the end
-            for buffer in result.buffers:
-                for record in _records(buffer):
-                    yield record
+            for record in _records(b"".join(result.buffers)):  # A sealed batch may come in two buffers.
+                yield record
             offset = result.next_offset
             await asyncio.sleep(0)
 

@@ -59,7 +59,7 @@ class MemoryStore:
                 continue
             if buffers and size + len(batch) > max_bytes:
                 break
-            buffers.append(batch)
+            buffers += [batch[:61], batch[61:]]  # Sealed batches are read as a header and records.
             size += len(batch)
             end = header.last_offset + 1
         return ReadResult(buffers, size, offset, end)
