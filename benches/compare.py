@@ -23,6 +23,7 @@ from benches.brokers import RELAXED, Rivven
 from benches.report import Report, commit_of
 from benches.wire import error_codes, fetch_request, produce_request, request_of
 from rivven.records.batch import Record, build_batch
+from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.connection import Account
 from tools.native import COMPILED, SOURCE, compile_native
 
@@ -81,7 +82,12 @@ def _pair(candidates: Sequence[Candidate], directory: Path, rounds: int) -> list
     with ExitStack() as stack:
         for candidate in candidates:
             home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-            broker = Rivven(home, protocols=("ssl", "plaintext"), extra={"admin": {"enabled": False}})
+            broker = Rivven(
+                home,
+                settings=FOR_EARLIER_COMMITS,
+                protocols=("ssl", "plaintext"),
+                extra={"admin": {"enabled": False}},
+            )
             broker.shipped.program = directory / "program"
             candidate.write_program(broker.shipped.program)
             # With a password set, our `server init` is not run: older code may not read what it writes.

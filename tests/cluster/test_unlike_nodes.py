@@ -12,7 +12,7 @@ from rivven.protocol.api import ApiKey
 from tests.architecture.source import ROOT
 from tests.cluster.workload import Workload, roles, three_racks
 from tests.conformance.transactional import Transactional, committed_values
-from tests.shipped.broker import FAST_SETTINGS
+from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 
@@ -86,9 +86,8 @@ def test_an_encrypted_cluster_of_an_earlier_commit_is_upgraded_under_load(tmp_pa
     if archive.returncode:
         pytest.skip("this checkout lacks the history")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive.stdout, check=True)
-    cluster = three_racks(tmp_path, storage={"encryption": {"enabled": True}})
+    cluster = three_racks(tmp_path, settings=FOR_EARLIER_COMMITS, storage={"encryption": {"enabled": True}})
     for node in cluster.nodes:
-        cluster[node].change(broker={k: v for k, v in FAST_SETTINGS.items() if "transaction" not in k})
         cluster.patch(node, f"import os, sys\nsys.path[0] = os.environ['PYTHONPATH'] = {str(earlier)!r}")
     with cluster, Workload(cluster) as load:
         for node in cluster.nodes:

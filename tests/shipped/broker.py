@@ -46,6 +46,8 @@ FAST_SETTINGS = {
     "offsets.topic.num.partitions": 4,
     "transaction.state.log.num.partitions": 4,
 }
+# None leaves a setting out. Earlier commits refuse this one.
+FOR_EARLIER_COMMITS = {"transaction.state.log.num.partitions": None}
 
 # For brokers that live longer than five minutes. Many sample records have timestamps of years ago, and
 # retention would delete them in the middle of whichever test runs at that moment.
@@ -217,7 +219,7 @@ class ShippedBroker:
             "listeners": [{"name": name, "bind": "127.0.0.1:0", "protocol": name} for name in protocols],
             "server": {"tls": {"cert_path": str(self.pki.certificate), "key_path": str(self.pki.key)}},
             "authorization": {"super_users": [f"User:{ADMIN}"]},
-            "broker": dict(settings),
+            "broker": {name: value for name, value in settings.items() if value is not None},
             "metrics": {"bind": "127.0.0.1:0"},
             "admin": {"bind": "127.0.0.1:0"},
             "logging": {"format": "human"},
