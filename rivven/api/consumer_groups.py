@@ -165,10 +165,10 @@ async def _subscribed(context: RequestContext, names: list[str] | None) -> froze
 async def _owned(topics: list[Any] | None) -> Partitions | None:
     if topics is None:
         return None
-    owned: dict[uuid.UUID, frozenset[int]] = {}
+    owned: dict[uuid.UUID, list[int]] = {}
     turn = this_turn()
     for topic in topics:
-        owned[topic.topic_id] = frozenset(topic.partitions).union(owned.get(topic.topic_id, ()))
+        owned.setdefault(topic.topic_id, []).extend(topic.partitions)
         if turn.over():
             await turn.next()
-    return owned
+    return {key: frozenset(indexes) async for some in turn.slices(owned.items()) for key, indexes in some}

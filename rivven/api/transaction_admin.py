@@ -100,7 +100,7 @@ class TransactionAdminHandlers:
     async def describe(self, context: RequestContext, request: Any) -> Any:
         """Topics that the caller may not describe are left out."""
         response, turn = m.DescribeTransactionsResponse(), this_turn()
-        for name in request.transactional_ids:
+        for name in dict.fromkeys(request.transactional_ids):
             try:
                 known = await self._transactions.submit(DescribeTransaction(name))
             except RivvenError as error:

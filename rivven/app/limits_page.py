@@ -162,7 +162,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "bytes",
         ),
         L(
-            "metadata and assignments of a group",
+            "metadata and assignments of a classic group",
             "groups.settings:GROUP_BYTES_MAX",
             "`MESSAGE_TOO_LARGE` (10)",
             "bytes",
@@ -175,6 +175,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`POLICY_VIOLATION` (44)",
         ),
         L("transactional id", "transactions.machine:ID_BYTES_MAX", "`INVALID_REQUEST` (42)", "bytes"),
+        L(
+            "partitions of all open transactions in one partition of their topic",
+            "transactions.machine:OPEN_PARTITIONS_MAX",
+            "`POLICY_VIOLATION` (44)",
+        ),
         L("partitions of a transaction", "transactions.machine:PARTITIONS_MAX", "`POLICY_VIOLATION` (44)"),
         L(
             "timeout of a transaction",
@@ -459,7 +464,7 @@ def limits_page() -> str:
 
 def _shown(number: int, unit: str) -> str:
     if unit == "ms":
-        return f"{number // 86_400_000:,} days"
+        return f"{number // 60_000:,} minutes" if number % 86_400_000 else f"{number // 86_400_000:,} days"
     if unit == "bytes" and number % 1024 == 0:
         size, name = next(
             ((1 << shift), name) for shift, name in ((20, "MiB"), (10, "KiB")) if number % (1 << shift) == 0

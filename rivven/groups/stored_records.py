@@ -72,7 +72,7 @@ def encode(event: DurableEvent) -> JournalRecord:
 
 
 def decode(record: JournalRecord) -> DurableEvent | None:
-    """The event of a record, None for kinds of another group type. Raises ValueError if unreadable."""
+    """The event of a record, None for an unknown kind of key. Raises ValueError if unreadable."""
     try:
         if not isinstance(record, TransactionalRecord):
             return _decode(record)

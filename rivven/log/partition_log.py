@@ -52,7 +52,7 @@ class PartitionLog(LogStore):
             or self.truncating
             or not self.config.compacted
             or self.size_bytes == 0
-            or self.tombstones_end > self.high_watermark()  # A half-made copy could drop no tombstone.
+            or self.tombstones_end >= max(1, self.high_watermark())  # No drop could raise that mark.
         ):
             return None
         loaded = self.usable()

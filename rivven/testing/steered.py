@@ -157,7 +157,7 @@ class SteeredBroker(Broker):
         assert groups is not None
         found: GroupDescription | None = await groups.submit(DescribeGroup(group))
         if found is None or not found.members:
-            raise Refused(f"the group {group!r} has no members")
+            raise Refused(f"the group {group!r} has no members that use the classic protocol")
         if found.state is not GroupState.STABLE:  # they are at it already
             return {}
         fresh_id = str(uuid.uuid4())

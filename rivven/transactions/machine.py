@@ -43,6 +43,9 @@ ID_BYTES_MAX = 1_024
 PARTITIONS_MAX = 20_000
 """Partitions of one transaction. They are written as one record whenever some are added."""
 
+OPEN_PARTITIONS_MAX = 100_000
+"""Partitions of all open transactions of one machine."""
+
 IDS_PER_WAKE = 100
 """Deadlines that are handled in one turn of the event loop."""
 
@@ -77,6 +80,7 @@ class TransactionMachine:
         self._settings = settings
         self.by_id: dict[str, Transaction] = {}
         self.open: dict[str, Transaction] = {}
+        self._open_partitions = 0
         self._timers = Timers[str]()
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
@@ -91,7 +95,8 @@ class TransactionMachine:
 
     def apply(self, event: Transaction | IdExpired) -> None:
         key = event.transactional_id
-        self.open.pop(key, None)
+        if old := self.open.pop(key, None):
+            self._open_partitions -= len(old.partitions)
         if isinstance(event, IdExpired):
             self.by_id.pop(key, None)
             self._timers.set(key, None)
@@ -99,6 +104,7 @@ class TransactionMachine:
         self.by_id[key] = event
         if event.open:
             self.open[key] = event
+            self._open_partitions += len(event.partitions)
         self._timers.set(key, self._deadline(event))
 
     def snapshot(self) -> Iterable[Transaction]:
@@ -138,7 +144,7 @@ class TransactionMachine:
                 ErrorCode.INVALID_PRODUCER_ID_MAPPING,
             )
         if isinstance(command, AddPartitions):
-            return _add(command, known, now_ms)
+            return _add(command, known, OPEN_PARTITIONS_MAX - self._open_partitions, now_ms)
         return (
             _end_again(command, known) if command.producer == known.former else _end(command, known, now_ms)
         )
@@ -181,12 +187,14 @@ def _init(command: InitProducer, known: Transaction) -> _Decided:
     return Transaction(known.transactional_id, producer, command.timeout_ms, 0, former=asker), producer
 
 
-def _add(command: AddPartitions, known: Transaction, now_ms: int) -> _Decided:
+def _add(command: AddPartitions, known: Transaction, room: int, now_ms: int) -> _Decided:
     _check_owner(command.producer, known)
     _check_ended(known)
     missing = command.partitions - known.partitions
     if command.verify_only or not missing:
         return None, missing
+    if len(missing) > room:
+        raise Refused("the open transactions have too many partitions", ErrorCode.POLICY_VIOLATION)
     if len(known.partitions) + len(missing) > PARTITIONS_MAX:
         raise Refused(f"a transaction has at most {PARTITIONS_MAX} partitions", ErrorCode.POLICY_VIOLATION)
     if known.state is not State.ONGOING:

@@ -117,7 +117,7 @@ def test_nothing_succeeds_and_nothing_is_revealed(
     for version in versions_of(key):
         request = CALLS[key].request
         answer = nobody.call(key, version, request(version, names))
-        check_refused(key, answer)
+        check_refused(key, version, answer)
         if key in OPEN | OF_ONESELF:
             continue
         hidden = nobody.call(key, version, request(version, missing))
@@ -127,7 +127,7 @@ def test_nothing_succeeds_and_nothing_is_revealed(
     assert module_admin.values(names.topic) == [VALUE], "nothing was written"
 
 
-def check_refused(key: ApiKey, answer: Any) -> None:
+def check_refused(key: ApiKey, version: int, answer: Any) -> None:
     codes = set(error_codes(answer))
     if key in OPEN:
         assert codes <= {E.NONE}
@@ -140,7 +140,7 @@ def check_refused(key: ApiKey, answer: Any) -> None:
     elif key is ApiKey.DESCRIBE_LOG_DIRS:
         assert answer.results == []
     elif key in BY_ID:  # by name, and by id
-        assert codes - {E.NONE} in ({E.TOPIC_AUTHORIZATION_FAILED}, {E.UNKNOWN_TOPIC_ID})
+        assert codes - {E.NONE} == {E.UNKNOWN_TOPIC_ID if version >= 13 else E.TOPIC_AUTHORIZATION_FAILED}
     else:
         assert CHECKS[key][1][0] in codes
         assert codes - {E.NONE} <= AUTHORIZATION_CODES
@@ -359,6 +359,8 @@ def test_rights_on_another_topic_do_not_help(module_admin: Client, plain: Connec
             answer = client.call(key, APIS[key].max, CALLS[key].request(APIS[key].max, names))
             expected = E.UNKNOWN_TOPIC_ID if key in BY_ID else E.TOPIC_AUTHORIZATION_FAILED
             assert set(error_codes(answer)) - {0} == {expected}, key.name
+        by_name = client.call(ApiKey.PRODUCE, 12, CALLS[ApiKey.PRODUCE].request(12, names))
+        assert set(error_codes(by_name)) - {0} == {E.TOPIC_AUTHORIZATION_FAILED}
 
 
 def test_cluster_wide_authorized_operations_need_describe(nobody: Client, module_admin: Client) -> None:
@@ -423,4 +425,4 @@ def _sweep(connection: Connection, missing: Names) -> None:
     with Client(connection) as client:
         for key, case in CALLS.items():
             for version in range(APIS[key].decodable_from, APIS[key].max + 1):
-                check_refused(key, client.call(key, version, case.request(version, missing)))
+                check_refused(key, version, client.call(key, version, case.request(version, missing)))

@@ -165,6 +165,24 @@ def test_requests_that_are_refused(admin):
     assert worst(one.beat(group_id=other)) == E.GROUP_ID_NOT_FOUND
 
 
+def test_a_reset_that_would_be_too_large_to_write_is_refused(admin):
+    kind, topic = m.AlterShareGroupOffsetsRequest, fresh()
+    assert admin.try_create_topic(topic, 600).error_code == 0
+    asked = kind.Topic(topic_name=topic, partitions=[kind.Partition(partition_index=n) for n in range(600)])
+    assert worst(ask(admin, kind(group_id="g" * 32_000, topics=[asked]))) == E.INVALID_REQUEST
+    assert (
+        worst(
+            ask(
+                admin,
+                m.DeleteTopicsRequest(
+                    topics=[m.DeleteTopicsRequest.DeleteTopicState(name=topic)], timeout_ms=30_000
+                ),
+            )
+        )
+        == 0
+    )
+
+
 def test_only_an_empty_group_is_reset_or_deleted(admin):
     name, one, two = queue(admin, b"a", b"b")
     changes = reset(one.names, 1), delete_offsets(one.names), m.DeleteGroupsRequest(groups_names=[name])

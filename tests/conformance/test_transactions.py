@@ -264,3 +264,19 @@ def test_transactions_are_encrypted_outlive_a_kill_and_expire(own_directory):
         broker.restart()
         with Client(broker.connection()) as done.client:
             until(lambda: done.described().error_code == E.TRANSACTIONAL_ID_NOT_FOUND)
+
+
+def test_large_encrypted_batches_of_a_coordinator_are_loaded_again(own_directory):
+    with ShippedBroker(own_directory, extra={"storage": encryption()}) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic()
+            until(lambda: client.commit("g", topic, 7, "m" * 4096) == 0)
+        broker.restart()
+        with Client(broker.connection()) as client:
+            until(lambda: "cannot load" in broker.logged() or not client.committed("g", topic).error_code)
+            assert client.committed("g", topic).committed_offset == 7
+
+
+def test_an_id_that_is_named_many_times_is_described_once(admin):
+    request = m.DescribeTransactionsRequest(transactional_ids=[begun(admin)[0].name] * 3)
+    assert len(settled(admin, 0, request).transaction_states) == 1

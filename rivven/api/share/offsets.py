@@ -9,7 +9,7 @@ from rivven.api.listing import visible_names
 from rivven.api.share.relay import Relay
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.groups.settings import name_fits
+from rivven.groups.settings import GROUP_BYTES_MAX, name_fits
 from rivven.groups.share.commands import Describe, Place, SetWindows
 from rivven.groups.share.delivery import Window, current
 from rivven.groups.share.groups import terms_of
@@ -89,6 +89,10 @@ async def alter(relay: Relay, _context: RequestContext, request: Any) -> Any:
                 part.error_code, part.error_message = ErrorCode.INVALID_REQUEST, "the offset is negative"
             else:
                 windows[topic.topic_id, each.partition_index] = Window(each.start_offset)
+    if (
+        len(windows) * len(request.group_id.encode()) > GROUP_BYTES_MAX
+    ):  # Every record's key repeats the name.
+        return _Altered(error_code=ErrorCode.INVALID_REQUEST, error_message="too many partitions at once")
     try:
         await relay.ask_here(request.group_id, SetWindows(windows))
     except RivvenError as error:

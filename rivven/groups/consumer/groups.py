@@ -58,6 +58,8 @@ class ConsumerGroups:
         match event:
             case MemberSeen(group_id, member_id, deadline, duty, resolved):
                 group = self._groups[group_id]
+                if member_id not in group.members:
+                    return  # The join that upgraded the group has replaced this static member.
                 self._timers.set((group_id, member_id), deadline)
                 group.duties.pop(member_id, None)
                 if duty is not None:

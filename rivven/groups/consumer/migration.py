@@ -22,6 +22,11 @@ def upgrade(transition: Transition, old: classic.Group) -> None:
         raise _stays("group.consumer.migration.policy forbids the change")
     if old.members and old.protocol_type != CONSUMER:
         raise _stays("its members are not consumers")
+    if (
+        sum(len(each.protocols[0][1]) + len(each.assignment) for each in old.members.values())
+        > GROUP_BYTES_MAX
+    ):
+        raise _stays("it is too large")
     epoch = max(old.generation, 1)
     # A rebalance may have been under way, so every member must reach a new epoch.
     transition.store(Key.EPOCH, epoch + bool(old.members))

@@ -5,6 +5,7 @@ import random
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.topics import TopicCreated
@@ -16,6 +17,7 @@ from rivven.groups.consumer.planning import TARGETS_AT_ONCE
 from rivven.groups.groups import GroupMachine
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
+from rivven.machine.state_machine import Wake
 from tests.simulation.groups.consumer_world import World, finish, flat, new_image, subscription
 from tests.unit.groups.store import MemoryStore
 
@@ -110,6 +112,26 @@ def test_the_policy_forbids_an_upgrade_and_so_does_an_assignors_own_data():
         with pytest.raises(RivvenError, match=reason):
             finish(world.ask(join("m")))
         assert world.consumers is None
+
+
+def test_a_static_member_that_upgrades_its_group_leaves_no_deadline_behind():
+    world = Calm()
+    world.classic_join()
+    finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", b""),))))
+    finish(world.ask(replace(join("m"), instance_id="i")))
+    much_later = 2**50
+    for event in world.machine.decide(Wake(), None, much_later).events:
+        world.machine.apply(event)
+    assert not world.consumers.members
+    assert not world.machine.decide(Wake(), None, much_later).events
+
+
+def test_a_group_that_is_too_large_is_not_upgraded(monkeypatch):
+    monkeypatch.setattr("rivven.groups.consumer.migration.GROUP_BYTES_MAX", 1)
+    world = Calm()
+    world.classic_join()
+    with pytest.raises(RivvenError, match="too large"):
+        finish(world.ask(join("m")))
 
 
 @pytest.mark.parametrize("downgrades", [True, False])

@@ -52,6 +52,15 @@ def test_the_bound_of_partitions(machine):
     assert ask(machine, AddPartitions("x", LAST, frozenset({("u", 0)}))) == E.POLICY_VIOLATION
 
 
+def test_the_bound_of_all_open_partitions_has_room_again_after_an_end(machine, monkeypatch):
+    monkeypatch.setattr("rivven.transactions.machine.OPEN_PARTITIONS_MAX", 1)
+    begin = AddPartitions("y", ask(machine, InitProducer("y", 1, fresh_id=2)), ONGOING.partitions)
+    assert ask(machine, begin) == E.POLICY_VIOLATION
+    ask(machine, EndTransaction("x", LAST, True))
+    ask(machine, MarkersWritten(machine.open["x"]))
+    assert ask(machine, begin) == frozenset()
+
+
 def test_the_last_epoch_ends_under_its_own_id_and_hands_over_to_a_new_one(machine):
     assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == (9, 0)
     assert machine.open["x"].marker(0).producer == (1, FINAL_EPOCH)
