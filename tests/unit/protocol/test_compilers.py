@@ -62,7 +62,7 @@ def test_only_messages_with_records_are_gathered() -> None:
         for cls in [*m.REQUESTS.values(), *m.RESPONSES.values()]
         if Layout(cls, 9, flexible=False).carries_records
     }
-    assert carrying == {"ProduceRequest", "FetchResponse"}
+    assert carrying == {"ProduceRequest", "FetchResponse", "ShareFetchResponse"}
 
 
 def test_a_gathered_answer_continues_after_its_records() -> None:
