@@ -16,6 +16,8 @@ from typing import Any
 import pytest
 from confluent_kafka.admin import AdminClient
 
+from tests.conformance.client import Client
+from tests.conformance.transactional import Transactional
 from tests.dev.test_manual import DOCS, documented_commands
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
@@ -51,6 +53,9 @@ LINES = [
     ("topic describe manual", "max.message.bytes"),
     ("produce manual 'hello manual' --key k --partition 0", ""),
     ("consume manual --from-beginning --exit-at-end --group readers", "hello manual"),
+    ("transaction list", "billing-1"),
+    ("transaction describe billing-1", "Ongoing"),
+    ("transaction abort billing-1 --yes", "billing-1"),
     ("group list", "readers"),
     ("group describe readers", "manual"),
     ("group reset-offsets readers --to-earliest --yes", "manual"),
@@ -208,6 +213,9 @@ def test_the_commands_of_the_manual(tmp_path: Path) -> None:
         typist = Typist(tmp_path, profile, values)
         connected = AdminClient({**broker.connection().librdkafka(), "error_cb": lambda _error: None})
         assert connected.list_topics(timeout=10).brokers  # somebody to be listed and thrown out
+        with Client(broker.connection()) as client:
+            producer = Transactional(client, "billing-1")
+            assert producer.init() == producer.send(client.create_topic(), b"open") == 0
         for line, expected in LINES:
             if "{revocation}" in line:
                 values["revocation"] = re.findall(r"[0-9a-f]{8,}\S*", typist.said["revocation list"])[0]
