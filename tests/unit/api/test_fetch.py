@@ -22,6 +22,13 @@ from tests.unit.api.requests import context, fetch
 from tests.unit.cluster.data_plane import DataPlane, View, append
 
 
+async def parked(partition) -> None:
+    """Let a fetch reach its wait. On a busy machine it uses up some time slices on the way."""
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert partition._fetch_waiters
+
+
 class Fetched:
     """A handler over a data plane."""
 
@@ -92,7 +99,7 @@ async def test_what_is_not_durable_is_not_seen(fetched: Fetched) -> None:
 async def test_a_parked_fetch_is_answered_by_the_commit(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
-    await asyncio.sleep(0)
+    await parked(partition)
     append(partition, b"a")
     await asyncio.sleep(0)
     assert not task.done()
@@ -105,7 +112,7 @@ async def test_a_parked_fetch_is_authorised_again_before_it_answers(fetched: Fet
     rights = DenyLater()
     asked = context(12, rights)
     task = asyncio.ensure_future(fetched.handler.fetch(asked, fetch("t", 0, max_wait_ms=60_000)))
-    await asyncio.sleep(0)
+    await parked(partition)
     rights.denied = True
     await asyncio.sleep(0)
     assert not task.done(), "a revoked grant wakes nobody"
@@ -148,7 +155,7 @@ async def test_memory_is_accounted_for_exactly_even_beyond_the_share(fetched: Fe
 async def test_a_failing_log_answers_the_parked(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
-    await asyncio.sleep(0)
+    await parked(partition)
     fetched.plane.files.faults.append(Fault("sync", path=".log"))
     append(partition, b"a")
     entry = (await fetched.plane.run(task)).responses[0].partitions[0]
@@ -158,7 +165,7 @@ async def test_a_failing_log_answers_the_parked(fetched: Fetched) -> None:
 async def test_deletion_answers_the_parked(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
-    await asyncio.sleep(0)
+    await parked(partition)
     partition.retire()
     entry = (await fetched.plane.run(task)).responses[0].partitions[0]
     assert entry.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
@@ -167,7 +174,7 @@ async def test_deletion_answers_the_parked(fetched: Fetched) -> None:
 async def test_a_cancelled_fetch_is_forgotten_by_its_partitions(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
-    await asyncio.sleep(0)
+    await parked(partition)
     assert partition._fetch_waiters
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -297,7 +304,7 @@ async def test_a_parked_request_keeps_its_session_to_itself(fetched: Fetched) ->
     session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
     going_on = {"session_id": session, "min_bytes": 1, "max_wait_ms": 60_000}
     task = fetched.begin(m.FetchRequest(session_epoch=1, **going_on))
-    await asyncio.sleep(0)
+    await parked(partition)
     refused = await said(fetched, m.FetchRequest(session_epoch=2, **going_on))
     assert refused.error_code == E.INVALID_FETCH_SESSION_EPOCH
     append(partition, b"a")
