@@ -20,7 +20,13 @@ from tests.shipped.pki import make_pki
 
 
 @pytest.mark.parametrize(
-    "prefix", ["", pytest.param("@", marks=pytest.mark.skipif("sys.platform != 'linux'"))]
+    "prefix",
+    [
+        "",
+        pytest.param(
+            "@", marks=pytest.mark.skipif("sys.platform != 'linux'", reason="only Linux has abstract sockets")
+        ),
+    ],
 )
 def test_systemd_hears_when_the_broker_is_ready_and_when_it_stops(tmp_path, monkeypatch, prefix):
     with tempfile.TemporaryDirectory() as short, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
