@@ -17,6 +17,7 @@ from tests.shipped.connection import Connection
 
 LIFETIME_S = 3.0
 """Three renewals outlast it, and each of them may be almost two seconds late."""
+ROUNDING_MS = 2
 
 SETTINGS = {
     "connection.failed.authentication.delay.ms": 0,
@@ -55,7 +56,9 @@ def closes_even_if_nothing_is_asked(plain: Connection, handshake: int) -> None:
         started = time.monotonic()
         client.login(plain.account, handshake=handshake)
         assert client.is_closed(LIFETIME_S + 2)
-        assert time.monotonic() - started > LIFETIME_S * 0.95
+        # A lifetime is shortened by up to a tenth, and a client with bare tokens is not told by how much.
+        lifetime_ms = client.session_lifetime_ms if handshake else LIFETIME_S * 900
+        assert (time.monotonic() - started) * 1000 > lifetime_ms - ROUNDING_MS
 
 
 def closes_after_answering_what_was_begun(plain: Connection) -> None:
