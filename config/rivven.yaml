@@ -566,6 +566,16 @@ tracing:
   # The share of requests that are traced.
   sample_ratio: 0.01
 
+# Metrics that clients push (KIP-714).
+client_metrics:
+  # The URL that takes OTLP over HTTP, usually ending in /v1/metrics. It must be https unless it is on
+  # this machine. Without it, clients push nothing.
+  endpoint: null
+  # Who signs the collector's certificate; otherwise the system's authorities.
+  ca_path: null
+  # The value of the Authorization header, as file:PATH or env:NAME.
+  authorization: null
+
 # Logs.
 logging:
   # One JSON object a line, or text. One of: json, human.

@@ -34,9 +34,10 @@ from rivven.api import (
     transaction_admin,
     transactions,
 )
+from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
 from rivven.api.share.rows import share_rows
 from rivven.api.table import UNAUDITED, Handler, Row, Table
-from rivven.protocol.api import APIS, ApiKey
+from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 
 
 class HandlerSet(Struct, frozen=True):
@@ -68,6 +69,7 @@ class HandlerSet(Struct, frozen=True):
     transactions: transactions.TransactionHandlers
     transaction_admin: transaction_admin.TransactionAdminHandlers
     topic_name: Callable[[UUID], str | None]
+    client_metrics: ClientMetricsHandlers | None = None
 
 
 def build_table(handlers: HandlerSet) -> Table:
@@ -84,9 +86,10 @@ def build_table(handlers: HandlerSet) -> Table:
             *_security_rows(handlers),
             *_token_rows(handlers),
             *_cluster_rows(handlers),
+            *client_metrics_rows(handlers.client_metrics),
         ]
     )
-    missing = [key.name for key in APIS if key not in table.rows]
+    missing = [key.name for key in APIS if key not in table.rows and key not in TELEMETRY_APIS]
     if missing:
         raise ValueError(f"offered without a handler: {', '.join(missing)}")
     silent = [

@@ -14,10 +14,12 @@ from msgspec import structs
 
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
+from rivven.api.listing import matching_names
 from rivven.api.rules import DENIED_CODES, Filter, Require
 from rivven.api.topics import wait_for_partitions
 from rivven.cluster.metadata.assignment import default_factor
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.client_metrics import MATCH, AlterClientMetrics, ClientMetrics, patterns_of
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
     AlterTopicConfigs,
@@ -30,6 +32,7 @@ from rivven.cluster.metadata.config_entries import (
     broker_entries,
     cluster_entries,
     group_entries,
+    subscription_entries,
     topic_entries,
 )
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
@@ -38,7 +41,7 @@ from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
@@ -196,14 +199,18 @@ class ConfigHandlers:
                 raise InvalidRequest("the name of the group is empty")
             own = self._metadata.image.of(GroupConfigs).by_group.get(name, {})
             return group_entries(own, self._layers(), wanted)
+        if kind == ConfigResource.CLIENT_METRICS:
+            if not name:
+                raise InvalidRequest("the name of the subscription is empty")
+            return subscription_entries(self._metadata.image.of(ClientMetrics).by_name.get(name, {}), wanted)
         raise InvalidRequest("this broker has no settings of that kind of resource")
 
     async def list_config_resources(self, context: RequestContext, request: Any) -> Any:
-        """Names of what has settings. v0 asks only for client metrics, of which there are none."""
+        """Names of what has settings. v0 asks only for client metrics."""
         response = m.ListConfigResourcesResponse()
-        if context.api_version == 0:
-            return response
         wanted = request.resource_types or list(ConfigResource)
+        if context.api_version == 0:
+            wanted = [ConfigResource.CLIENT_METRICS]
         for kind in dict.fromkeys(wanted):
             if kind not in ConfigResource.__members__.values():
                 return _list_failed(request, context.api_version, ErrorCode.UNSUPPORTED_VERSION)
@@ -211,6 +218,8 @@ class ConfigHandlers:
                 names = list(self._metadata.image.topics)
             elif kind == ConfigResource.GROUP:
                 names = list(self._metadata.image.of(GroupConfigs).by_group)
+            elif kind == ConfigResource.CLIENT_METRICS:
+                names = list(self._metadata.image.of(ClientMetrics).by_name)
             else:
                 brokers = sorted(self._metadata.image.nodes.alive | {self._metadata.node_id})
                 names = list(map(str, brokers)) if kind == ConfigResource.BROKER else []
@@ -292,10 +301,23 @@ class ConfigHandlers:
                 await wait_for_partitions(self._replicas, topic)
         elif kind == ConfigResource.GROUP:
             await self._metadata.submit(AlterGroupConfigs(name, changes, replace, validate_only))
+        elif kind == ConfigResource.CLIENT_METRICS:
+            await _check_patterns({change.name: change for change in changes}.get(MATCH))
+            await self._metadata.submit(AlterClientMetrics(name, changes, replace, validate_only))
         elif kind == ConfigResource.BROKER:
             await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
         else:
             raise InvalidRequest("this broker has no settings of that kind of resource")
+
+
+async def _check_patterns(change: ConfigChange | None) -> None:
+    """Patterns are compiled here, because a decision about the metadata cannot pause."""
+    if change is not None and change.operation != ConfigOperation.DELETE:
+        for selector, pattern in patterns_of(change.value or ""):
+            try:
+                await matching_names(pattern, [""])
+            except RivvenError as error:
+                raise InvalidConfig(f"{selector}: {error.message}") from None
 
 
 def _authorise(context: RequestContext, operation: Operation, kind: int, name: str) -> None:

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.protocol import messages as m
-from rivven.protocol.api import API_RANGES
+from rivven.protocol.api import API_RANGES, TELEMETRY_APIS
 from rivven.protocol.versions import ApiVersionsAnswers
 from rivven.types import Operation, ResourceType
 
@@ -67,9 +67,9 @@ class QuorumHandlers:
         self._metadata = metadata
         self._membership = membership
 
-    def versions(self) -> ApiVersionsAnswers:
+    def versions(self, telemetry: bool = False) -> ApiVersionsAnswers:
         """The answers of ApiVersions at the present level."""
-        return _versions_at(self._level)
+        return _versions_at(self._level, telemetry)
 
     @property
     def _level(self) -> int:
@@ -133,14 +133,14 @@ def _fixed_features(level: int) -> dict[str, int]:
 
 
 @lru_cache(maxsize=2)
-def _versions_at(level: int) -> ApiVersionsAnswers:
+def _versions_at(level: int, telemetry: bool) -> ApiVersionsAnswers:
     """A single node has level 0. The level only rises, so it also serves as the epoch of the features."""
     supported = {name: (version, version) for name, version in _fixed_features(level).items()}
     finalized = supported.copy()
     if level:
         supported[LEVEL_FEATURE], finalized[LEVEL_FEATURE] = LEVELS, (level, level)
     return ApiVersionsAnswers(
-        {int(key): span for key, span in API_RANGES.items()},
+        {int(key): span for key, span in API_RANGES.items() if telemetry or key not in TELEMETRY_APIS},
         supported_features=supported,
         finalized_features=finalized,
         finalized_features_epoch=level,

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from rivven.api.client_metrics.instance import ClientInstance
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
@@ -64,6 +65,8 @@ class Session:
     """Whether the identity was revoked. Even a connection that is already closing must then hurry."""
     closer: Callable[[str], None] | None = None
     """How the connection is told that its session has ended."""
+    port: int = 0
+    client_instance: ClientInstance | None = None
     id: str = field(init=False)
 
     def __post_init__(self) -> None:

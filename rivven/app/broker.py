@@ -25,6 +25,7 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.authorization import build_chain
 from rivven.app.broker_facts import broker_facts
+from rivven.app.client_metrics import build_sink
 from rivven.app.console import ConsoleParts
 from rivven.app.engine import require_engine
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
@@ -86,6 +87,7 @@ class Broker:
         self._requests = Tasks()
         self._metrics = Metrics({int(key): key.name for key in ApiKey})
         self._tracing = Tracing(config)
+        self._client_metrics = build_sink(config.client_metrics, self._metrics)
         self._network = Network(config)
         self._sessions = Sessions()
         self._client_workers = WorkerPool()
@@ -333,6 +335,7 @@ class Broker:
             facts=lambda: broker_facts(config, metadata.node_id, self._network.listeners),
             membership=self._cluster.membership if self._cluster else None,
             links=self._cluster.links if self._cluster else None,
+            sink=self._client_metrics,
         )
         limiting = Limiting(config, metadata, self._clock, self._metrics)
         dispatch = Dispatch(
@@ -506,3 +509,5 @@ class Broker:
         await self._cleaner_workers.close()
         await self._storage.close()
         await self._tracing.close()
+        if self._client_metrics is not None:
+            await self._client_metrics.close()

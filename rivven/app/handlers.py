@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
+from uuid import uuid4
 
 from rivven.api.acls import AclHandlers
 from rivven.api.audited import first_mention
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.catalogue import HandlerSet
+from rivven.api.client_metrics.handlers import ClientMetricsHandlers
+from rivven.api.client_metrics.sink import MetricsSink
 from rivven.api.cluster_admin import ClusterHandlers, DiskView
 from rivven.api.configs import ConfigHandlers
 from rivven.api.consumer_groups import ConsumerGroupHandlers
@@ -78,6 +82,7 @@ def build_handlers(
     facts: Callable[[], Sequence[ConfigEntry]],
     membership: Membership | None = None,
     links: Links | None = None,
+    sink: MetricsSink | None = None,
 ) -> HandlerSet:
     """The handlers of the API table."""
     broker = metadata.static_broker_values
@@ -88,8 +93,9 @@ def build_handlers(
     configs = ConfigHandlers(metadata, replicas, explicit, encryption, facts)
     quorum = QuorumHandlers(metadata, membership)
     group_offsets = GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name))
+    versions = partial(quorum.versions, telemetry=sink is not None)
     return HandlerSet(
-        versions=VersionsHandler(quorum.versions, metadata.image.cluster_id, metadata.node_id),
+        versions=VersionsHandler(versions, metadata.image.cluster_id, metadata.node_id),
         authentication=AuthenticationHandlers(admission, clock, metrics),
         produce=ProduceHandler(
             replicas, workers, tasks, metrics.produced, record_limits, in_cluster, transactions
@@ -117,6 +123,7 @@ def build_handlers(
         transactions=TransactionHandlers(transactions, groups, group_offsets, replicas),
         transaction_admin=TransactionAdminHandlers(transactions, replicas),
         topic_name=lambda key: topic.name if (topic := metadata.image.topics_by_id.get(key)) else None,
+        client_metrics=ClientMetricsHandlers(metadata, sink, clock, uuid4) if sink else None,
         quotas=QuotaHandlers(metadata),
         topic_partitions=TopicPartitionsHandler(topology, lambda: metadata.image.view(), replicas),
     )

@@ -13,6 +13,7 @@ from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven.telemetry.redaction import TEXT_CHARACTERS_MAX
 
 CLOSED: Final = "the connection is closed"
+DROPPED: Final = "the push is dropped and counted"
 START: Final = "exit code 3; names file and key"
 FILE: Final = "start: exit code 3; later: the last good content stays in force, the log says why"
 INVALID: Final = "`INVALID_REQUEST` (42); 422"
@@ -167,6 +168,24 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`MESSAGE_TOO_LARGE` (10)",
             "bytes",
         ),
+    ),
+    "Metrics of clients": (
+        L("subscriptions", "cluster.metadata.client_metrics:SUBSCRIPTIONS_MAX", "`POLICY_VIOLATION` (44)"),
+        L(
+            "name or value of one",
+            "cluster.metadata.client_metrics:TEXT_CHARACTERS_MAX",
+            "`INVALID_REQUEST` (42)",
+            "characters",
+        ),
+        L(
+            "a push, also when inflated",
+            "api.client_metrics.sink:PUSH_BYTES_MAX",
+            "`TELEMETRY_TOO_LARGE` (118)",
+            "bytes",
+        ),
+        L("different resources in a push", "telemetry.client_export:RESOURCES_MAX", DROPPED),
+        L("pushes that wait for the collector", "api.client_metrics.sink:QUEUE_BYTES_MAX", DROPPED, "bytes"),
+        L("those of one principal", "api.client_metrics.sink:PRINCIPAL_BYTES_MAX", DROPPED, "bytes"),
     ),
     "Transactions": (
         L(

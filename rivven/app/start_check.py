@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from rivven.app.auditing import Auditing
+from rivven.app.client_metrics import build_sink
 from rivven.app.engine import require_engine
 from rivven.app.network import asks_for_certificates
 from rivven.app.tracing import Tracing
@@ -61,6 +62,7 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
         yield partial(PeerNetwork, config, None, clock)
     yield partial(load_mechanisms, config)
     yield partial(Tracing, config)
+    yield partial(build_sink, config.client_metrics, metrics)
     yield partial(_key_provider, config)
     if config.auth.users_file is not None:
         yield partial(_users, config.auth.users_file, metrics)

@@ -36,7 +36,7 @@ from rivven.config.settings import INT_MAX, Kind, SettingError, SettingValue
 from rivven.config.storage import StorageConfig
 from rivven.config.tls import TlsConfig
 from rivven.config.topic_settings import topic_config
-from rivven.config.tracing import TracingConfig
+from rivven.config.tracing import ClientMetricsConfig, TracingConfig
 from rivven.config.values import FilePath, HostPort, Seconds, Strict, parse_address
 
 LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
@@ -111,6 +111,9 @@ class Config(Strict):
     admin: AdminConfig | None = Field(default=None, description="The Admin API.")
     metrics: MetricsConfig = Field(default=MetricsConfig(), description="Metrics and health.")
     tracing: TracingConfig = Field(default=TracingConfig(), description="OpenTelemetry traces of requests.")
+    client_metrics: ClientMetricsConfig = Field(
+        default=ClientMetricsConfig(), description="Metrics that clients push (KIP-714)."
+    )
     logging: LoggingConfig = Field(default=LoggingConfig(), description="Logs.")
     shutdown_timeout_secs: Seconds = Field(
         default=30.0,

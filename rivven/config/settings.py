@@ -126,6 +126,8 @@ class Setting:
         return value
 
     def _list(self, text: str) -> tuple[str, ...]:
+        if not text and self.default == ():
+            return ()
         names = tuple(dict.fromkeys(part.strip() for part in text.split(",")))
         if not text or "" in names:
             raise ValueError("a list needs at least one name and none may be empty")

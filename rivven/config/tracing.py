@@ -1,11 +1,20 @@
-"""The section `tracing`: OpenTelemetry spans of Produce and Fetch requests."""
+"""The sections `tracing` and `client_metrics`: what is sent to OpenTelemetry collectors."""
 
 from __future__ import annotations
 
 from pydantic import Field, field_validator
 
 from rivven.config.oidc import split_url
-from rivven.config.values import Address, Strict
+from rivven.config.secrets import SecretReference
+from rivven.config.values import Address, FilePath, Strict
+
+
+def _private(url: str | None) -> str | None:
+    if url is not None:
+        parts = split_url(url)
+        if parts.scheme != "https" and not Address(parts.hostname or "", 0).loopback:
+            raise ValueError("must be https unless it is on this machine, because it gets the names of users")
+    return url
 
 
 class TracingConfig(Strict):
@@ -20,14 +29,22 @@ class TracingConfig(Strict):
         default=0.01, gt=0, le=1, description="The share of requests that are traced."
     )
 
-    @field_validator("endpoint")
-    @classmethod
-    def _is_private(cls, url: str | None) -> str | None:
-        if url is None:
-            return None
-        parts = split_url(url)
-        if parts.scheme != "https" and not Address(parts.hostname or "", 0).loopback:
-            raise ValueError(
-                "must be https unless it is on this machine, because spans name users and topics"
-            )
-        return url
+    _check_endpoint = field_validator("endpoint")(_private)
+
+
+class ClientMetricsConfig(Strict):
+    """Where the metrics go that clients push."""
+
+    endpoint: str | None = Field(
+        default=None,
+        description="The URL that takes OTLP over HTTP, usually ending in /v1/metrics. "
+        "It must be https unless it is on this machine. Without it, clients push nothing.",
+    )
+    ca_path: FilePath | None = Field(
+        default=None, description="Who signs the collector's certificate; otherwise the system's authorities."
+    )
+    authorization: SecretReference | None = Field(
+        default=None, description="The value of the Authorization header, as file:PATH or env:NAME."
+    )
+
+    _check_endpoint = field_validator("endpoint")(_private)

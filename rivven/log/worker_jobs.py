@@ -25,6 +25,7 @@ JOBS = {
     "examine_segment": "rivven.log.examination",
     "check_part": "rivven.log.checking_jobs",
     "reencrypt_part": "rivven.log.reencryption_jobs",
+    "export_metrics": "rivven.telemetry.client_export",
     "search_batches": "rivven.records.search",
     "search_trail": "rivven.audit.jobs",
     "verify_trail": "rivven.audit.jobs",

@@ -71,6 +71,8 @@ class ApiKey(IntEnum):
     LIST_TRANSACTIONS = 66
     CONSUMER_GROUP_HEARTBEAT = 68
     CONSUMER_GROUP_DESCRIBE = 69
+    GET_TELEMETRY_SUBSCRIPTIONS = 71
+    PUSH_TELEMETRY = 72
     LIST_CONFIG_RESOURCES = 74
     DESCRIBE_TOPIC_PARTITIONS = 75
     SHARE_GROUP_HEARTBEAT = 76
@@ -153,6 +155,8 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.LIST_TRANSACTIONS: _api(0, 2, 0),
     ApiKey.CONSUMER_GROUP_HEARTBEAT: _api(0, 1, 0),
     ApiKey.CONSUMER_GROUP_DESCRIBE: _api(0, 1, 0),
+    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: _api(0, 0, 0),
+    ApiKey.PUSH_TELEMETRY: _api(0, 0, 0),
     ApiKey.LIST_CONFIG_RESOURCES: _api(0, 1, 0),
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: _api(0, 0, 0),
     ApiKey.SHARE_GROUP_HEARTBEAT: _api(1, 1, 0),
@@ -164,6 +168,9 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: _api(0, 0, 0),
 }
 """Every API this broker can decode, with the range of the first release."""
+
+TELEMETRY_APIS: Final = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
+"""These are offered only by a broker that has a collector for the metrics of clients."""
 
 API_RANGES: Final[dict[ApiKey, tuple[int, int]]] = {key: (api.min, api.max) for key, api in APIS.items()}
 """What ApiVersions may list: key -> (lowest, highest version)."""

@@ -170,7 +170,7 @@ class Listener:
                     self._loop.call_later(ACCEPT_PAUSE_S, self._accept_again, listening)
                     return
                 raise
-            self._admit(sock, address[0])
+            self._admit(sock, address[0], address[1])
             pause = self._arrivals.pause(self._clock.monotonic())
             if pause > 0:
                 self._loop.remove_reader(listening.fileno())
@@ -181,7 +181,7 @@ class Listener:
         if listening in self._sockets:
             self._loop.add_reader(listening.fileno(), self._accept, listening)
 
-    def _admit(self, sock: socket.socket, host: str) -> None:
+    def _admit(self, sock: socket.socket, host: str, port: int) -> None:
         refused = self._arrivals.refusal(host) or self._place(host)
         if refused is not None:
             _log.info("refused %s on %s: %s", host, self.info.name, refused)
@@ -209,6 +209,7 @@ class Listener:
         session = Session(
             listener=self.info,
             host=host,
+            port=port,
             exchange=exchange,
             sessions=self._sessions,
             connected_at_ms=self._clock.now_ms(),

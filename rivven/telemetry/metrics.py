@@ -83,6 +83,10 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         """Bytes of record batches were handed to a consumer."""
         self.fetched_bytes.value += size
 
+    def client_pushes(self, result: str, count: int) -> None:
+        """Metrics that clients have pushed were sent to the collector, or were lost."""
+        self._client_pushes.labelled(result).value += count
+
     def watch_memory(self, requests: Callable[[], float], responses: Callable[[], float]) -> None:
         """Set the sources for the bytes of requests and answers in flight."""
         self._request_memory.source = requests
@@ -128,6 +132,11 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         )
         self._throttled_seconds = self._counter(
             "rivven_throttled_seconds_total", "Seconds clients were told to be silent, by quota.", ("quota",)
+        )
+        self._client_pushes = self._counter(
+            "rivven_client_metrics_pushes_total",
+            "Pushes of clients' metrics: sent, invalid, failed at the collector, or dropped by a full queue.",
+            ("result",),
         )
         self._denied = self._counter(
             "rivven_requests_denied_total", "Requests with something refused by authorisation.", ("api",)

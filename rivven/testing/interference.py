@@ -136,13 +136,13 @@ class FaultyListener(Listener):
             self._unheard.pop().close()
         return found
 
-    def _admit(self, sock: socket.socket, host: str) -> None:
+    def _admit(self, sock: socket.socket, host: str, port: int) -> None:
         if self._faults.has(Kind.UNREACHABLE):
             sock.close()
         elif self._faults.has(Kind.SILENCE):
             self._unheard.append(sock)
         else:
-            super()._admit(sock, host)
+            super()._admit(sock, host, port)
 
 
 class FillableFiles(OsFiles):

@@ -19,6 +19,7 @@ from tests.conformance.transactional import (
     worst,
 )
 from tests.interop.test_cli_dry_run import Cli
+from tests.interop.test_client_metrics import listed, subscribe
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 
@@ -127,6 +128,10 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
             assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
             assert (features()["group.version"], member.join()) == (1, 0)
             assert (features()["share.version"], worst(settled(client, 1, share))) == (1, 0)
+            assert subscribe(client, "all", metrics="*") == E.UNSUPPORTED_VERSION
+            update.max_version_level = 3
+            assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
+            assert (subscribe(client, "all", metrics="*"), listed(client)) == (0, ["all"])
 
 
 @pytest.mark.nightly

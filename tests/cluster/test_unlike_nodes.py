@@ -25,7 +25,7 @@ LATER_VERSION = """
 import rivven
 rivven.__version__ = "99.0.0"
 from rivven.cluster.metadata import nodes
-nodes.LEVELS = (1, 3)
+nodes.LEVELS = (1, 4)
 from rivven.peers import login
 login.VERSIONS = ({oldest}, 2)
 """
@@ -48,7 +48,7 @@ def refusal(node):
     return node.logged()[before:]
 
 
-def raise_level(cluster, level=3):
+def raise_level(cluster, level=4):
     update = m.UpdateFeaturesRequest.FeatureUpdateKey(
         feature="rivven.cluster.version", max_version_level=level
     )
@@ -60,7 +60,7 @@ def raise_level(cluster, level=3):
 def test_a_rolling_upgrade_under_load(tmp_path, java):
     with three_racks(tmp_path) as cluster, Workload(cluster, java) as load:
         for node in cluster.nodes:
-            cluster.until(lambda: "not all nodes know level 3" in raise_level(cluster), "a refusal")
+            cluster.until(lambda: "not all nodes know level 4" in raise_level(cluster), "a refusal")
             load.burst()
             cluster.patch(node, LATER_VERSION.format(oldest=1))
             cluster[node].restart()
@@ -68,10 +68,10 @@ def test_a_rolling_upgrade_under_load(tmp_path, java):
             load.wait_for_producers()
             load.check()
         load.burst()
-        cluster.until(lambda: raise_level(cluster) == "raised", "level 3")
+        cluster.until(lambda: raise_level(cluster) == "raised", "level 4")
         assert cluster[3].stop() == 0
         later, cluster[3].program = cluster[3].program, RIVVEN
-        assert "the cluster is at level 3" in refusal(cluster[3])
+        assert "the cluster is at level 4" in refusal(cluster[3])
         cluster[3].program = later
         cluster.start()
         load.check()

@@ -6,7 +6,7 @@ from typing import Any
 
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.protocol.api import API_RANGES
+from rivven.protocol.api import API_RANGES, TELEMETRY_APIS
 from rivven.types import Operation, PatternType, Permission, ResourceType
 from tests.conformance.answers import NOT_ASKED, Names, no_errors
 
@@ -227,4 +227,4 @@ def check_not_unregistered(answer: Any, _version: int, _names: Names) -> None:
 def check_versions(answer: Any, version: int, _names: Names) -> None:
     assert answer.error_code == 0
     offered = {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
-    assert offered == {int(key): span for key, span in API_RANGES.items()}
+    assert offered == {int(key): span for key, span in API_RANGES.items() if key not in TELEMETRY_APIS}

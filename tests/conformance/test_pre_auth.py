@@ -15,7 +15,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.protocol import messages as m
-from rivven.protocol.api import APIS, ApiKey
+from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.codec import parse_response
 from rivven.protocol.primitives import uvarint
 from tests.conformance.answers import Names
@@ -123,7 +123,9 @@ def test_unknown_tagged_fields_are_skipped_whatever_is_in_them(plain: Connection
     assert answer.error_code == 0
 
 
-@pytest.mark.parametrize("key", [key for key in APIS if key not in (17, 18)], ids=lambda key: key.name)
+@pytest.mark.parametrize(
+    "key", [key for key in APIS if key not in (17, 18, *TELEMETRY_APIS)], ids=lambda key: key.name
+)
 def test_nothing_works_before_the_login(plain: Connection, key: ApiKey) -> None:
     names = Names(fresh(), uuid4(), fresh(), "u")
     version = APIS[key].max

@@ -9,7 +9,7 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.protocol.api import API_RANGES, APIS, ApiKey
+from rivven.protocol.api import API_RANGES, APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.codec import parse_response
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS, VALUE
@@ -28,7 +28,7 @@ SASL_APIS = {ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
 EVERY_VERSION = [
     (key, version)
     for key, api in APIS.items()
-    if key not in SASL_APIS
+    if key not in SASL_APIS | TELEMETRY_APIS
     for version in range(api.decodable_from, api.max + 1)
 ]
 
@@ -56,7 +56,7 @@ def joined(client: Client, names: Names, *, synced: bool) -> Names:
 
 
 def test_every_api_of_the_table_has_a_case() -> None:
-    assert set(CALLS) == set(APIS) - SASL_APIS
+    assert set(CALLS) == set(APIS) - SASL_APIS - TELEMETRY_APIS
 
 
 @pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
@@ -135,8 +135,9 @@ def test_old_produce_is_listed_and_closes(plain: Connection, names: Names, versi
 @pytest.mark.parametrize(
     ("key", "version"),
     [(key, api.max + 1) for key, api in APIS.items() if key is not ApiKey.API_VERSIONS]
+    + [(key, 0) for key in sorted(TELEMETRY_APIS)]  # This broker has no collector.
     + [(key, api.min - 1) for key, api in APIS.items() if api.min > 0]
-    + [(4, 0), (99, 0), (-1, 0), (ApiKey.METADATA, -1), (ApiKey.API_VERSIONS, -1), (71, 0), (52, 0)],
+    + [(4, 0), (99, 0), (-1, 0), (ApiKey.METADATA, -1), (ApiKey.API_VERSIONS, -1), (52, 0)],
 )
 def test_an_unknown_api_or_version_closes(plain: Connection, key: int, version: int) -> None:
     with Client(plain) as client:

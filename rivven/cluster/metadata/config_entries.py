@@ -12,6 +12,7 @@ from itertools import dropwhile
 from msgspec import Struct
 
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.client_metrics import SUBSCRIPTION_SETTINGS
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import FIXED, KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
@@ -26,6 +27,7 @@ class ConfigSource(IntEnum):
     DYNAMIC_DEFAULT_BROKER = 3
     STATIC_BROKER = 4
     DEFAULT = 5
+    DYNAMIC_CLIENT_METRICS = 7
     DYNAMIC_GROUP = 8
 
 
@@ -121,6 +123,17 @@ def group_entries(
         if name in own:
             places = (Synonym(name, own[name], ConfigSource.DYNAMIC_GROUP), *places)
         entries.append(ConfigEntry(GROUP_SETTINGS[name], places[0].value, places[0].source, False, places))
+    return entries
+
+
+def subscription_entries(own: Mapping[str, str], wanted: Collection[str] | None) -> list[ConfigEntry]:
+    """Settings of a subscription to the metrics of clients, all or the wanted ones, by name."""
+    entries = []
+    for name in _names(SUBSCRIPTION_SETTINGS, wanted):
+        setting = SUBSCRIPTION_SETTINGS[name]
+        source = ConfigSource.DYNAMIC_CLIENT_METRICS if name in own else ConfigSource.DEFAULT
+        value = own.get(name, setting.format(setting.default))
+        entries.append(ConfigEntry(setting, value, source, False, (Synonym(name, value, source),)))
     return entries
 
 

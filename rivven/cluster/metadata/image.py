@@ -10,6 +10,7 @@ from typing import Any
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.family import Family, Image
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.holders import Holders
@@ -45,6 +46,7 @@ FAMILIES: tuple[type[Family], ...] = (
     Holders,
     KeyOrders,
     GroupConfigs,
+    ClientMetrics,
 )
 """Every kind of metadata, in the order of a snapshot."""
 

@@ -23,7 +23,10 @@ TRANSACTIONS_LEVEL = 2
 CONSUMER_GROUPS_LEVEL = 2
 """From this level on, every node can coordinate groups of type `consumer`."""
 
-LEVELS = (1, 2)
+CLIENT_METRICS_LEVEL = 3
+"""From this level on, every node understands subscriptions to the metrics of clients."""
+
+LEVELS = (1, 3)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""
 

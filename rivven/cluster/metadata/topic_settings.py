@@ -59,7 +59,7 @@ def canonical(setting: Setting, text: str) -> str:
     fixed = FIXED.get(setting.name)
     if fixed is None:
         return setting.format(setting.parse(text)) or ""
-    value = setting.parse(text) if text.strip() or setting.type is not Kind.LIST else ()
+    value = setting.parse(text)
     if value != setting.default:
         if is_throttle(setting.name):
             raise ValueError(THROTTLE_REFUSAL)

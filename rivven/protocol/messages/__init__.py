@@ -8,6 +8,12 @@ from rivven.protocol.messages.acls import (
     DescribeAclsRequest,
     DescribeAclsResponse,
 )
+from rivven.protocol.messages.client_metrics import (
+    GetTelemetrySubscriptionsRequest,
+    GetTelemetrySubscriptionsResponse,
+    PushTelemetryRequest,
+    PushTelemetryResponse,
+)
 from rivven.protocol.messages.cluster import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
@@ -263,6 +269,8 @@ __all__ = [
     "FetchResponse",
     "FindCoordinatorRequest",
     "FindCoordinatorResponse",
+    "GetTelemetrySubscriptionsRequest",
+    "GetTelemetrySubscriptionsResponse",
     "GroupMetadataKey",
     "GroupMetadataValue",
     "HeartbeatRequest",
@@ -300,6 +308,8 @@ __all__ = [
     "OffsetForLeaderEpochResponse",
     "ProduceRequest",
     "ProduceResponse",
+    "PushTelemetryRequest",
+    "PushTelemetryResponse",
     "RenewDelegationTokenRequest",
     "RenewDelegationTokenResponse",
     "Request",

@@ -7,8 +7,8 @@ import pytest
 
 from rivven.api import catalogue
 from rivven.api.catalogue import build_table
-from rivven.api.rules import Filter, Open, Require, Split
-from rivven.protocol.api import APIS, ApiKey
+from rivven.api.rules import Filter, Open, Require, Self_, Split
+from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.messages import REQUESTS, RESPONSES
 
 
@@ -37,7 +37,8 @@ def test_only_what_must_work_before_a_login_is_open(table: Any) -> None:
     opened = {key for key, row in table.rows.items() if any(isinstance(rule, Open) for rule in row.rules)}
     assert opened == {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
     for row in table.rows.values():
-        assert all(isinstance(rule, Open | Filter | Require | Split) for rule in row.rules)
+        kinds = Self_ if row.key in TELEMETRY_APIS else Open | Filter | Require | Split
+        assert all(isinstance(rule, kinds) for rule in row.rules)
 
 
 def test_every_row_can_say_that_it_failed(table: Any) -> None:

@@ -133,7 +133,7 @@ async def test_what_cannot_be_described(world: World) -> None:
         (TOPIC, "a/b"),
         (BROKER, "2"),
         (LOGGER, "1"),
-        (METRICS, "x"),
+        (METRICS, ""),
         (GROUP, ""),
         (9, ""),
     ]
@@ -150,7 +150,7 @@ async def test_each_resource_is_authorised_by_its_type(world: World) -> None:
     await world.allow("ann", Operation.ALTER_CONFIGS, ResourceType.TOPIC, "orders")  # implies describing
     await world.allow("ann", Operation.DESCRIBE_CONFIGS)
     answer = await world.call(DESCRIBE, 4, request, user="ann")
-    assert [result.error_code for result in answer.results] == [0, 29, 0, 30, 42]
+    assert [result.error_code for result in answer.results] == [0, 29, 0, 30, 0]
 
 
 # -- altering ------------------------------------------------------------------------------------------------

@@ -70,6 +70,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.answered(99, 0.001)
     metrics.answered(98, 0.001)
     metrics.denied(0)
+    metrics.client_pushes("sent", 2)
     metrics.failed(0)
     metrics.authenticated("SCRAM-SHA-256")
     metrics.authentication_failed("SCRAM-SHA-256")
@@ -150,6 +151,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_received_bytes_total": {(): 10},
         "rivven_sent_bytes_total": {(): 20},
         "rivven_request_seconds": {("Produce",): 1, ("other",): 2},
+        "rivven_client_metrics_pushes_total": {("sent",): 2},
         "rivven_requests_denied_total": {("Produce",): 1},
         "rivven_requests_failed_total": {("Produce",): 1},
         "rivven_authentications_total": {("SCRAM-SHA-256",): 1},

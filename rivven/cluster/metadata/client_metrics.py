@@ -1,0 +1,109 @@
+"""The family of subscriptions, which say what metrics clients push and how often (KIP-714)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import ConfigChange
+from rivven.cluster.metadata.config_changes import changed_configs
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import CLIENT_METRICS_LEVEL, Nodes
+from rivven.config.settings import Kind, Setting, table
+from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+
+SUBSCRIPTIONS_MAX = 100
+TEXT_CHARACTERS_MAX = 4_096
+
+METRICS, INTERVAL, MATCH = "metrics", "interval.ms", "match"
+DEFAULT_INTERVAL_MS = 300_000
+
+SELECTORS = (
+    "client_instance_id",
+    "client_id",
+    "client_software_name",
+    "client_software_version",
+    "client_source_address",
+    "client_source_port",
+)
+
+SUBSCRIPTION_SETTINGS = table(
+    Setting(name=METRICS, type=Kind.LIST, default=(), doc="Prefixes of the names of metrics, or * for all."),
+    Setting(name=INTERVAL, type=Kind.INT, default=DEFAULT_INTERVAL_MS, doc="The time between two pushes."),
+    Setting(name=MATCH, type=Kind.LIST, default=(), doc="A client must match each selector=pattern."),
+)
+
+
+def patterns_of(match: str) -> Iterator[tuple[str, str]]:
+    """The selectors and patterns in a value of `match`. Raises InvalidConfig."""
+    _check_length(match)
+    for entry in match.split(",") if match else ():
+        selector, _, pattern = map(str.strip, entry.partition("="))
+        if selector not in SELECTORS or not pattern:
+            raise InvalidConfig(f"{MATCH}: write selector=pattern with one of {', '.join(SELECTORS)}")
+        yield selector, pattern
+
+
+def _check_length(text: str) -> None:
+    if len(text) > TEXT_CHARACTERS_MAX:
+        raise InvalidRequest(f"a subscription's name and values may have {TEXT_CHARACTERS_MAX} characters")
+
+
+class AlterClientMetrics(Struct, frozen=True):
+    """Change a subscription; `replace` forgets all settings that are not named. Reply: None."""
+
+    name: str
+    changes: tuple[ConfigChange, ...]
+    replace: bool = False
+    validate_only: bool = False
+
+
+class ClientMetricsChanged(Struct, frozen=True):
+    """All settings of a subscription after the change. Without any, it is deleted."""
+
+    name: str
+    settings: dict[str, str]
+
+
+class ClientMetrics:
+    codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(ClientMetricsChanged, "client-metrics", "name"),)
+    commands: ClassVar[tuple[type, ...]] = (AlterClientMetrics,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_name: dict[str, dict[str, str]] = {}
+        """Each change replaces this object, so a reader may pause, and can tell a change by its identity."""
+
+    def decide(self, command: AlterClientMetrics, image: Image, now_ms: int) -> Decided:
+        nodes = image.of(Nodes)
+        if nodes.by_id and nodes.level < CLIENT_METRICS_LEVEL:
+            reason = "client metrics are available after `rivven cluster upgrade`"
+            raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION)
+        if not command.name:
+            raise InvalidRequest("the name of the subscription is empty")
+        if any(change.name not in SUBSCRIPTION_SETTINGS for change in command.changes):
+            raise InvalidRequest(f"a subscription has only {', '.join(SUBSCRIPTION_SETTINGS)}")
+        current = self.by_name.get(command.name, {})
+        own = changed_configs(
+            SUBSCRIPTION_SETTINGS, "subscription", current, command.changes, command.replace, {}
+        )
+        for text in (command.name, *own.values()):
+            _check_length(text)
+        if not 100 <= int(own.get(INTERVAL, DEFAULT_INTERVAL_MS)) <= 3_600_000:
+            raise InvalidRequest(f"{INTERVAL} must be 100 to 3600000")
+        if own and not current and len(self.by_name) >= SUBSCRIPTIONS_MAX:
+            raise RivvenError(f"there can be {SUBSCRIPTIONS_MAX} subscriptions", ErrorCode.POLICY_VIOLATION)
+        if command.validate_only or own == current:
+            return (), None
+        return (ClientMetricsChanged(command.name, own),), None
+
+    def apply(self, event: ClientMetricsChanged, version: int) -> None:
+        self.version = version
+        self.by_name = self.by_name | {event.name: event.settings}
+        if not event.settings:
+            del self.by_name[event.name]
+
+    def events(self) -> Iterator[Any]:
+        return (ClientMetricsChanged(*item) for item in self.by_name.items())
