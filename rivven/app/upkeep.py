@@ -47,10 +47,12 @@ def start_compaction(
     metrics: Metrics,
 ) -> None:
     """Compact in the background. `claims` are the partitions whose segments are being replaced."""
-    broker = metadata.static_broker_values
-    dedupe, backoff = broker["log.cleaner.dedupe.buffer.size"], broker["log.cleaner.backoff.ms"]
-    assert isinstance(dedupe, int)
-    assert isinstance(backoff, int)
+
+    def setting(name: str) -> int:
+        value = metadata.broker_values[name]
+        assert isinstance(value, int)
+        return value
+
     directory = storage.directory
     assert directory is not None
     examiner = Examiner(
@@ -81,9 +83,10 @@ def start_compaction(
         keys=storage.topic_keys,
         claims=claims,
         clock=clock,
-        dedupe_buffer_bytes=dedupe,
-        backoff_ms=backoff,
+        dedupe_buffer_bytes=setting("log.cleaner.dedupe.buffer.size"),
+        backoff_ms=setting("log.cleaner.backoff.ms"),
     )
+    metadata.on_commit(lambda _events: compactor.set_backoff(setting("log.cleaner.backoff.ms")))
     totals = compactor.totals
     metrics.watch_compaction({name: partial(getattr, totals, name) for name in COMPACTION_TOTALS})
     tasks.spawn(compactor.run(), "compaction")

@@ -330,11 +330,11 @@ _LOG = (
         "Memory for the key map of one compaction; more keys take several passes.",
         minimum=1_048_576,
     ),
-    _fixed(
-        "log.cleaner.backoff.ms",
-        Kind.LONG,
-        15_000,
-        "Pause of the cleaner when there is nothing to clean.",
+    Setting(
+        name="log.cleaner.backoff.ms",
+        type=Kind.LONG,
+        default=15_000,
+        doc="Pause of the cleaner when there is nothing to clean.",
         minimum=0,
     ),
 )

@@ -12,6 +12,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 from uuid import UUID
@@ -130,7 +131,8 @@ class Compactor:
         self._claims = claims
         self._clock = clock
         self._dedupe_buffer_bytes = dedupe_buffer_bytes
-        self._backoff_seconds = backoff_ms / 1000
+        self._backoff_ms = backoff_ms
+        self._backoff_changed = asyncio.Event()
         # These are kept by log, because a copy that is made anew starts afresh.
         self._first_dirty: dict[CleanableLog, int] = {}
         self._uncleanable: set[CleanableLog] = set()
@@ -141,7 +143,16 @@ class Compactor:
         """Compact until cancelled, and pause when nothing is due."""
         while True:
             if not await self.clean_dirtiest():
-                await asyncio.sleep(self._backoff_seconds)
+                self._backoff_changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._backoff_ms / 1000):
+                        await self._backoff_changed.wait()
+
+    def set_backoff(self, backoff_ms: int) -> None:
+        """A new value ends the present pause, which may be very long."""
+        if backoff_ms != self._backoff_ms:
+            self._backoff_ms = backoff_ms
+            self._backoff_changed.set()
 
     async def clean_dirtiest(self) -> bool:
         """Run the one pass that is most due, if any; returns whether one ran to its end."""

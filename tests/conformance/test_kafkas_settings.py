@@ -8,6 +8,9 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
+from tests.conformance.process import metric
+from tests.conformance.transactional import until
+from tests.shipped.broker import ShippedBroker
 
 SHARES_BROKER = True
 
@@ -23,13 +26,13 @@ def described(client: Client, kind: int, name: str, *keys: str) -> dict[str, str
     return {entry.name: entry.value for entry in answer.results[0].configs}
 
 
-def altered(client: Client, topic: str, *changes: tuple[str, int, str | None]) -> int:
+def altered(client: Client, topic: str, *changes: tuple[str, int, str | None], kind: int = TOPIC) -> int:
     request = m.IncrementalAlterConfigsRequest
     configs = [
         request.AlterableConfig(name=name, config_operation=operation, value=value)
         for name, operation, value in changes
     ]
-    resource = request.AlterConfigsResource(resource_type=TOPIC, resource_name=topic, configs=configs)
+    resource = request.AlterConfigsResource(resource_type=kind, resource_name=topic, configs=configs)
     answer = client.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request(resources=[resource]))
     return int(answer.responses[0].error_code)
 
@@ -87,3 +90,17 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
     feature, transactions, groups, shares = answer.finalized_features
     assert (transactions.max_version_level, groups.max_version_level, shares.max_version_level) == (2, 1, 1)
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one
+
+
+def test_a_new_pause_of_the_cleaner_holds_at_once(own_directory) -> None:
+    name = "log.cleaner.backoff.ms"
+    with (
+        ShippedBroker(own_directory, settings={name: 2**63 - 1}) as broker,
+        Client(broker.connection()) as admin,
+    ):
+        topic = admin.create_topic(cleanup_policy="compact", segment_bytes=str(1 << 20))
+        for _ in range(3):
+            admin.produced(topic, bytes(600_000))
+        assert not metric(broker, "rivven_compaction_passes_total")
+        assert altered(admin, "", (name, SET, "10"), kind=BROKER) == 0
+        until(lambda: metric(broker, "rivven_compaction_passes_total"))
