@@ -36,7 +36,7 @@ test:  ## the test suite without its slow and nightly parts; ends with the list 
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
 		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
-	$(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
 
 slow:  ## the tests that start many processes or run many seeds; CI runs them after `make test`
 	@$(MAKE) test MARKS="slow and not nightly"

@@ -32,6 +32,7 @@ _FOREIGN = (
     "PYTHONWARNINGS",
     "PYTHONDONTWRITEBYTECODE",
     "PYTHONUNBUFFERED",
+    "PYTHONHASHSEED",  # `make test` fixes the order of sets for the simulations. Brokers get their own.
     "NOTIFY_SOCKET",
     "OTEL_",
 )

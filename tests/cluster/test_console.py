@@ -19,6 +19,7 @@ def test_the_console_of_one_node_covers_the_cluster(tmp_path):
         topic, until = cluster.create_topic(replicas=[[1], [2], [3]]), cluster.until
         for index in range(3):
             with cluster.client(cluster.leader(topic, index)) as client:
+                until(lambda index=index: not client.fetch(topic, 0, partition=index).error_code)
                 client.produced(topic, b"a", b"b", partition=index, timestamps=[index + 1, index + 4])
         with cluster.client(2) as client:
             account = client.create_user()

@@ -7,6 +7,7 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.process import metric
+from tests.interop.logs import assert_logs
 from tests.shipped.cluster import ShippedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -54,7 +55,7 @@ def test_a_damaged_copy_is_made_anew(cluster):
     segment.write_bytes(segment.read_bytes().replace(b"first", b"worst"))
     cluster.start(3)
     wait_for(cluster, topic, [b"first", b"second"])
-    assert f"{topic}-0 is copied anew" in cluster[3].logged()
+    assert_logs(cluster[3], f"{topic}-0 is copied anew")
     cluster.until(lambda: list(segment.parents[1].glob(f"{name}*")) == [segment.parent])
     assert metric(cluster[3], "rivven_replica_renewals_total") == 1
 
@@ -74,7 +75,7 @@ def test_a_follower_behind_the_log_start_begins_there(cluster):
     cluster.start(3)
     wait_for(cluster, topic, [b"3"], 3)
     cluster.until(lambda: values_at(cluster, 3, topic, 2) is None)
-    assert f"{topic}-0 is copied anew from offset 2" in cluster[3].logged()
+    assert_logs(cluster[3], f"{topic}-0 is copied anew from offset 2")
 
 
 def test_a_follower_that_missed_a_tombstone_keeps_no_deleted_value(cluster):
@@ -107,7 +108,7 @@ def test_an_unclean_election_loses_records_and_says_so(cluster):
     cluster.start(2)
     cluster.until(lambda: values_at(cluster, 2, topic) == [b"kept", b"new"])
     assert metric(cluster[2], "rivven_unclean_lost_records_total") == 2
-    assert f"{topic}-0: 2 records are lost by an unclean election" in cluster[2].logged()
+    assert_logs(cluster[2], f"{topic}-0: 2 records are lost by an unclean election")
 
 
 def test_records_stay_readable_after_a_restart_of_all_while_a_synced_copy_is_away(cluster):

@@ -12,7 +12,7 @@ from tests.cluster.served import reassigned, write
 from tests.conformance.keys_commands import MARKER, KeysCommand, found_in
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.on_disk import segments
+from tests.shipped.on_disk import named, segments
 from tests.shipped.trail import wait_for
 from tests.shipped.transit import DENIED, ROOT_TOKEN, Key, TransitServer
 
@@ -86,7 +86,7 @@ def test_no_disk_has_the_text_and_shredding_waits_for_a_node_that_is_away(tmp_pa
         assert [part["partitions"][0]["segment_count"] for part in last["parts"]] == [1, 1, 1]
         assert not last["plaintext_history"]
         cluster.until(lambda: before <= keks(keys, "destroyed"))
-        assert not list(tmp_path.rglob(f"*{erased}*"))
+        assert not named(tmp_path, f"*{erased}*")
         assert_readable(cluster, "kept")
 
 
@@ -117,13 +117,13 @@ def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
         deleted, kept = (written(cluster, name, [2]) for name in ("deleted", "kept"))
         for name in ("deleted", "kept"):
             move(cluster, name, [1])
-        cluster.until(lambda: not list(cluster[2].data.rglob(f"{deleted}-0*")))
+        cluster.until(lambda: not named(cluster[2].data, f"{deleted}-0*"))
         cluster[2].stop()
         assert KeysCommand(cluster[1]).run("topic", "delete", "deleted", "--yes").returncode == 0
-        cluster.until(lambda: len(list(tmp_path.rglob(f"*{deleted}*"))) == 1)
+        cluster.until(lambda: len(named(tmp_path, f"*{deleted}*")) == 1)
         cluster.start()
-        assert not list(tmp_path.rglob(f"*{deleted}*"))
-        assert sum(path.is_file() for path in tmp_path.rglob(f"*{kept}*")) == 2
+        assert not named(tmp_path, f"*{deleted}*")
+        assert sum(path.is_file() for path in named(tmp_path, f"*{kept}*")) == 2
 
 
 @pytest.mark.slow
@@ -214,7 +214,7 @@ def test_encryption_is_switched_on_node_by_node_and_never_off(tmp_path):
         cluster.wait_whole()
         keys("reencrypt", "--topic", "orders", "--follow")
         cluster.until(lambda: not found_in(tmp_path))
-        assert found_in(tmp_path, b"shared-secret") == list(tmp_path.rglob("metadata.journal*")) == []
+        assert found_in(tmp_path, b"shared-secret") == named(tmp_path, "metadata.journal*") == []
         assert (
             "once stored unencrypted" in keys.web.post("/v1/keys/shred", {"topic": "orders"}).json["detail"]
         )
@@ -327,7 +327,7 @@ def test_a_node_that_hangs_and_one_that_crashed_erase_the_old_topic_of_a_name(tm
         cluster.until(lambda: listed(keys)["state"] == "complete")
         parts = verified(keys, first["certificate_id"])["parts"]
         assert [part["partitions"][0]["segment_count"] for part in parts] == [1, 1]
-        assert not list(tmp_path.rglob(f"*{old}*"))
+        assert not named(tmp_path, f"*{old}*")
         cluster.wait_whole()
         with cluster.client(cluster.leader("orders")) as client:
             assert client.produced("orders", MARKER) == 0

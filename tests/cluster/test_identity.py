@@ -60,7 +60,7 @@ def test_tokens_decoys_and_revocations_are_the_same_on_all_nodes(tmp_path):
         for name in ("token-hash", "token-hash", "token-hash", "scram-decoy"):
             assert web_of(cluster[2]).post(f"/v1/keys/secrets/{name}/rotate", {}).status == 201
         assert_admitted(cluster, old, issue(cluster[2]))
-        [renewed] = decoys(cluster)
+        [renewed] = cluster.until(lambda: len(found := decoys(cluster)) == 1 and found, "the same decoy")
         assert renewed != decoy
 
         with cluster.client(2) as admin:

@@ -13,6 +13,7 @@ from rivven.types import Operation, ResourceType
 from tests.cluster.served import write
 from tests.conformance.client import batch, fresh
 from tests.conformance.wire import Closed, Refused
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
 
@@ -189,7 +190,7 @@ def test_a_snapshot_takes_away_what_was_deleted_while_a_node_slept(tmp_path):
             cluster[2].signal(signal.SIGCONT)
             cluster.until(lambda: cluster.partitions(later, 2) and not directory.exists())
             assert user.describe_topic(later).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
-        assert "a snapshot has replaced" in cluster[2].logged()
+        assert_logs(cluster[2], "a snapshot has replaced")
         cluster.wait_whole()
 
 

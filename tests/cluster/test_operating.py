@@ -54,6 +54,7 @@ def test_a_watch_moves_from_node_to_node(site):
 
 def test_a_topic_with_one_copy_is_named_until_it_has_three(site):
     site.types("rivven topic create lonely --replication-factor 1")
+    until(lambda: b"lonely" in site.web().get("/v1/cluster").text)  # Another node may have made it.
     assert len(site.json("rivven topic alter lonely --replicas 3 --dry-run")[0]["after"]) == 3
     site.types("rivven topic alter lonely --replicas 4", code=16)
     assert "lonely" in site.json("rivven cluster status")["few_copies"]["names"]

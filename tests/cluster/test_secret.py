@@ -19,6 +19,7 @@ from rivven.peers.secret import Secret, new_secret
 from tests.cluster.served import write
 from tests.conformance.client import Client
 from tests.conformance.wire import Closed
+from tests.interop.logs import assert_logs
 from tests.shipped import trail
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.client_certificates import ClientFiles
@@ -76,7 +77,7 @@ async def test_only_the_secret_opens_the_port_and_nothing_is_readable_on_the_wir
             with pytest.raises(BrokerDidNotStart, match="another cluster secret"):
                 node.start()
             trail.wait_for(cluster[1], lambda event: "another cluster secret" in str(event["reason"]))
-            assert "the cluster listener refused 127.0.0.1" in cluster[1].logged()
+            assert_logs(cluster[1], "the cluster listener refused 127.0.0.1")
             own_port = replace(cluster[1].connection(), bootstrap=bind, ca=None)
             assert_refused(own_port, cluster[1], "does not speak the protocol of nodes")
             cluster.change(2, secret=cluster.sections[1]["secret"])

@@ -9,12 +9,14 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.schema import NULL_UUID
 from rivven.protocol.scram import ScramMechanism, salted_password
 from rivven.records.batch import Record, build_batch, iterate_batches, read_records
 from rivven.types import Operation, PatternType, Permission, ResourceType
+from tests.conformance.answers import error_codes
 from tests.conformance.wire import Wire
 from tests.shipped.connection import Account
 
@@ -200,13 +202,25 @@ class Client(Wire):
         )
         topics = [m.OffsetCommitRequest.OffsetCommitRequestTopic(name=topic, partitions=[part])]
         request = m.OffsetCommitRequest(group_id=group, topics=topics)
-        return int(self.call(ApiKey.OFFSET_COMMIT, 8, request).topics[0].partitions[0].error_code)
+        return int(self._when_loaded(ApiKey.OFFSET_COMMIT, 8, request).topics[0].partitions[0].error_code)
 
     def committed(self, group: str, topic: str) -> Any:
         """The committed entry of partition 0."""
         topics = [m.OffsetFetchRequest.OffsetFetchRequestTopic(name=topic, partition_indexes=[0])]
-        answer = self.call(ApiKey.OFFSET_FETCH, 7, m.OffsetFetchRequest(group_id=group, topics=topics))
+        answer = self._when_loaded(
+            ApiKey.OFFSET_FETCH, 7, m.OffsetFetchRequest(group_id=group, topics=topics)
+        )
         return answer.topics[0].partitions[0]
+
+    def _when_loaded(self, api: int, version: int, request: Any) -> Any:
+        """A broker is ready before it has loaded its groups."""
+        deadline = time.monotonic() + 60
+        while ErrorCode.COORDINATOR_LOAD_IN_PROGRESS in error_codes(
+            answer := self.call(api, version, request)
+        ):
+            assert time.monotonic() < deadline, answer
+            time.sleep(0.02)
+        return answer
 
     # -- security --------------------------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ import pytest
 from rivven.audit.chain import GENESIS, line_hash
 from rivven.audit.verify import NOTHING_SIGNED
 from tests.conformance.client import Client
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.trail import log_of, rivven_audit
 
@@ -45,4 +46,4 @@ def test_a_short_log_without_any_signature_is_found_without_a_head(
     report = json.loads(rivven_audit("verify", log.parent, "-o", "json", code=7))
     assert [(finding["line"], finding["reason"]) for finding in report["findings"]] == [(0, NOTHING_SIGNED)]
     with broker:  # the next start knows how far the log went
-        assert "the audit log ends before line" in broker.logged()
+        assert_logs(broker, "the audit log ends before line")

@@ -120,11 +120,11 @@ def test_a_token_acts_as_its_owner_with_the_owners_rights(
 
 
 def test_the_session_ends_with_the_token(plain: Connection, alice: Client) -> None:
-    token = made(alice, max_lifetime_ms=1500)
+    token = made(alice, max_lifetime_ms=3500)
     with logged_in(plain, token) as client:
-        assert 0 < client.session_lifetime_ms <= 1500
+        assert 0 < client.session_lifetime_ms <= 3500
         assert client.metadata().brokers
-        assert client.is_closed(3)
+        assert client.is_closed(5)
     with pytest.raises(Refused), logged_in(plain, token):
         pass
     assert renew(alice, token.hmac).error_code == E.DELEGATION_TOKEN_EXPIRED

@@ -18,6 +18,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, produce_request
 from tests.conformance.encrypted import encryption
+from tests.interop.logs import assert_logs
 from tests.shipped import broker as shipped
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
@@ -75,9 +76,9 @@ def test_connections_leave_the_log_what_it_needs(
                 assert codes(admin, topic, PARTITIONS) == {E.NONE: PARTITIONS}
             assert admin.create_topic(partitions=3)
             assert descriptors(broker) < LIMIT
+            assert_logs(broker, f"all {CONNECTIONS} connections are in use")
             log = broker.log.read_text()
             assert f"the limit of {LIMIT} open files leaves room for {CONNECTIONS} connections" in log
-            assert f"all {CONNECTIONS} connections are in use" in log
             assert "Too many open files" not in log
         # Who has not logged in gives way to who does.
         deadline = time.monotonic() + 20

@@ -15,6 +15,7 @@ from rivven.records.batch import iterate_batches
 from rivven.records.compression import CODECS
 from tests.conformance.client import Client, batch, fetch_request, fresh, now_ms, read_all
 from tests.shipped.connection import Connection
+from tests.shipped.running_time import running_time
 
 SHARES_BROKER = True
 
@@ -67,9 +68,9 @@ def test_it_is_woken_by_deletion_of_its_topic(admin: Client, other: Client, topi
 
 
 def test_it_ends_at_max_wait_with_nothing(admin: Client, topic: str) -> None:
-    started = time.monotonic()
+    started, ran = time.monotonic(), running_time()
     entry = admin.fetch(topic, 0, max_wait_ms=300)
-    assert 0.29 <= time.monotonic() - started < 3
+    assert time.monotonic() - started >= 0.29 and running_time() - ran < 3
     assert (entry.error_code, bytes(entry.records), entry.high_watermark) == (0, b"", 0)
 
 

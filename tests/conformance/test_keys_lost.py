@@ -15,6 +15,7 @@ import pytest
 from rivven.errors import ErrorCode
 from tests.conformance.client import Client, batch
 from tests.conformance.keys_commands import EncryptedPlace
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.on_disk import contents
 
@@ -149,7 +150,7 @@ def test_groups_begin_anew_when_their_keys_are_given_up(place: Place) -> None:
         while client.commit("group-of-before", "counted", 2) and time.monotonic() < deadline:
             time.sleep(0.1)
     assert "nothing to give up" in place.keys("start-over", "--topic", "__consumer_offsets", "--yes", code=16)
-    assert "are here again" in place.broker.log.read_text()
+    assert_logs(place.broker, "are here again")
     place.broker.restart()
     with place.client() as client:
         assert client.committed("group-of-before", "counted").committed_offset == 2

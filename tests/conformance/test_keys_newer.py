@@ -9,6 +9,7 @@ import pytest
 
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.nightly
@@ -36,7 +37,7 @@ def test_shredding_keeps_the_keys_of_topics_that_are_only_in_another_copy(tmp_pa
     file = tmp_path / "key-store" / "topics" / f"{late}.keys"
     whole = file.read_bytes()
     with broker:
-        assert f"topics that do not exist here ({late})" in broker.logged()
+        assert_logs(broker, f"topics that do not exist here ({late})")
         assert keys.web.post("/v1/keys/shred", {"topic": "gone"}).status == 200
         assert broker.stop() == 0
     assert file.read_bytes() != whole

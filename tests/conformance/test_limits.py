@@ -17,6 +17,7 @@ from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
 from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
+from tests.interop.logs import assert_logs
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 from tests.shipped.running_time import running_time
@@ -27,12 +28,14 @@ PER_ADDRESS, TOTAL = 8, 20
 SLACK_S = 2.0
 """The sweep looks four times a second, and test machines are shared."""
 
+STEP_S = 2.5
+"""A limit within which the client must get something done, even if the machine stalls."""
+
 SETTINGS = {"connection.failed.authentication.delay.ms": 50}
 EXTRA = {
     "limits": {
         "connection_timeout_secs": DEADLINE_S,
         "handshake_timeout_secs": DEADLINE_S,
-        "idle_timeout_secs": 1.0,
     }
 }
 
@@ -118,21 +121,20 @@ def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBrok
     log.wait_for("TLS handshake took too long")
 
 
-def test_a_finished_handshake_without_a_login_is_closed_too(broker: ShippedBroker) -> None:
-    with Client(broker.connection("sasl_ssl"), login=False) as client:
-        assert client.is_closed(DEADLINE_S + SLACK_S)
+def test_a_finished_handshake_without_a_login_is_closed_too(own_directory) -> None:
+    broker = ShippedBroker(own_directory, extra={"limits": {"connection_timeout_secs": STEP_S}})
+    with broker, Client(broker.connection(), login=False) as client:
+        assert client.is_closed(STEP_S + SLACK_S)
 
 
-def test_a_silent_connection_is_closed_as_idle_but_not_while_it_waits(
-    broker: ShippedBroker, plain: Connection
-) -> None:
-    log = LogTail(broker)
-    with Client(plain) as idle, Client(plain) as waiting:
+def test_a_silent_connection_is_closed_as_idle_but_not_while_it_waits(own_directory) -> None:
+    broker = ShippedBroker(own_directory, extra={"limits": {"idle_timeout_secs": STEP_S}})
+    with broker, Client(broker.connection()) as idle, Client(broker.connection()) as waiting:
         topic = waiting.create_topic()
-        entry = waiting.fetch(topic, 0, max_wait_ms=2000)
+        entry = waiting.fetch(topic, 0, max_wait_ms=int(STEP_S * 1000) + 1000)
         assert (entry.error_code, bytes(entry.records)) == (0, b"")
         assert idle.is_closed(2)
-        log.wait_for("idle")
+        assert_logs(broker, "idle")
 
 
 def test_more_connections_than_one_address_may_hold_are_refused(patient: ShippedBroker) -> None:

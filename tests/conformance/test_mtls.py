@@ -164,7 +164,7 @@ def test_with_sasl_on_top_sasl_says_who_it_is(
 def test_it_ends_with_the_certificate(
     broker: ShippedBroker, authority: ClientAuthority, protocol: str, user: Account
 ) -> None:
-    files = authority.issue("brief", seconds=2.5)
+    files = authority.issue("brief", seconds=4)
     left = files.parsed.not_valid_after_utc.timestamp() - time.time()
     with Client(broker.connection(protocol, user).with_certificate(files)) as client:
         assert client.metadata().brokers

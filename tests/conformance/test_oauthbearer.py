@@ -127,11 +127,11 @@ def test_a_token_needs_no_kid(broker: ShippedBroker, issuer: ScriptedIssuer) -> 
 
 
 def test_the_session_ends_with_the_token(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
-    end = int(time.time()) + 3
+    end = int(time.time()) + 4
     with login(broker, issuer.token(exp=end)) as wire:
-        assert int((end - time.time()) * 1000) <= wire.session_lifetime_ms <= 3_000
+        assert int((end - time.time()) * 1000) <= wire.session_lifetime_ms <= 4_000
         assert works(wire)
-        assert wire.is_closed(6.0)
+        assert wire.is_closed(7.0)
 
 
 def test_a_token_is_renewed_on_the_live_connection(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:

@@ -15,8 +15,8 @@ from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
-LIFETIME_S = 3.0
-"""Three renewals outlast it, and each of them may be almost two seconds late."""
+LIFETIME_S = 4.0
+"""Four renewals outlast it, and each of them may be more than two seconds late."""
 ROUNDING_MS = 2
 
 SETTINGS = {
@@ -28,11 +28,11 @@ SETTINGS = {
 def test_a_session_is_renewed_on_the_live_connection(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
-        assert 2000 < client.session_lifetime_ms <= LIFETIME_S * 1000
-        for _ in range(3):
+        assert 3000 < client.session_lifetime_ms <= LIFETIME_S * 1000
+        for _ in range(4):
             time.sleep(1.05)
             client.login(plain.account)
-            assert 2000 < client.session_lifetime_ms <= LIFETIME_S * 1000
+            assert 3000 < client.session_lifetime_ms <= LIFETIME_S * 1000
             assert client.metadata().brokers
 
 
@@ -73,9 +73,11 @@ def closes_after_answering_what_was_begun(plain: Connection) -> None:
 def test_renewing_twice_within_a_second_is_illegal_and_harmless(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
-        client.login(plain.account)
+        began = time.monotonic()
         with pytest.raises(Refused) as refused:
-            client.login(plain.account)
+            for earlier in range(30):
+                client.login(plain.account)
+                assert time.monotonic() - began > earlier * 0.999, "only a stall lets another renewal pass"
         assert refused.value.code == ErrorCode.ILLEGAL_SASL_STATE
         assert client.metadata().brokers
 

@@ -350,8 +350,8 @@ class TestClients:
         client = world.clients.issue("late")
         with Client(world.connection(MTLS, client)) as live:
             assert live.metadata().brokers
-            end = int(time.time()) + 2  # A list states whole seconds.
-            world.revoke(seconds=2.0)
+            end = int(time.time()) + 4  # A list states whole seconds.
+            world.revoke(seconds=4.0)
             log.wait_for("listeners.ssl.tls.crl_path has changed")
             try:
                 assert live.metadata().brokers

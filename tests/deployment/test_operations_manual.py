@@ -53,6 +53,7 @@ def test_prometheus_runs_the_dashboard_and_the_rules_and_notices_a_drained_node(
             query = re.sub(r"\$\w+", lambda variable: VARIABLES[variable[0]], query)
             print(query)
             until(lambda query=query: ask("query", query=query)["result"])
+        until(lambda: all(rule["health"] != "unknown" for rule in ask("rules")["groups"][0]["rules"]))
         [rules] = [group["rules"] for group in ask("rules")["groups"]]
         assert {rule["health"] for rule in rules} == {"ok"}
         used = re.findall(r"\b(?:rivven|process)_\w+", " ".join(queries + [rule["query"] for rule in rules]))

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
+from tests.interop.logs import assert_logs
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
@@ -67,7 +68,7 @@ def test_a_byte_in_the_second_segment_costs_one_record_and_only_if_somebody_says
     before[segments[1].name] = flip(segments[1])
     broker.start()
     assert values(broker, "whole") == list(range(COUNT)), "other partitions are served"
-    assert f"{segments[1]}, position " in broker.logged()
+    assert_logs(broker, f"{segments[1]}, position ")
     assert {path.name: path.read_bytes() for path in sorted(directory.glob("*.log"))} == before
     refused = rivven("log", "repair", directory, "--yes")
     assert refused.returncode == 5 and "stop the broker first" in refused.stderr

@@ -25,6 +25,7 @@ from rivven_keys.settings import KmsSettings, VaultAuth, VaultSettings
 from rivven_keys.vault import VaultProvider
 from tests.dev.runbook import blocks
 from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer
+from tests.shipped.on_disk import contents
 from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.relay import Relay
 
@@ -110,7 +111,7 @@ def vault(directory: Path) -> Iterator[Connect]:
 
 
 def everything_in(directory: Path) -> dict[str, bytes]:
-    return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+    return {str(path): content for path, content in contents(directory)}
 
 
 def test_the_broker_never_has_the_text(broker: tuple[Broker, Path], service: Connect) -> None:

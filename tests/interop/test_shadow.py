@@ -119,7 +119,7 @@ def test_answers_stay_and_differences_are_counted_logged_and_audited(broker: Shi
     events: list[dict[str, Any]] = []
     while not {"would_deny", "would_allow"} <= {event["result"] for event in events}:
         assert time.monotonic() < deadline
-        lines = (broker.data / "audit" / "audit.log").read_text().splitlines()
+        lines = (broker.data / "audit" / "audit.log").read_text().split("\n")[:-1]  # Only whole lines.
         events = [json.loads(line) for line in lines if '"event_type":"authorization"' in line]
     denied = next(event for event in events if event["result"] == "would_deny")
     assert (denied["principal"], denied["resource"]) == ("user:writer", "topic:theirs")

@@ -27,6 +27,7 @@ ATTEMPTS_MAX = 3
 _REPEATABLE = {
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: lambda answer: answer.results[0].error_code,
     ApiKey.CREATE_ACLS: lambda answer: answer.results[0].error_code,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: lambda answer: answer.responses[0].error_code,
     ApiKey.INIT_PRODUCER_ID: lambda answer: answer.error_code,
 }
 _ELECTION = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)

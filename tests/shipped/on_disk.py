@@ -41,6 +41,11 @@ def segments(data: Path, partitions: str = "*") -> Iterator[tuple[Path, bytes]]:
                 yield path, content
 
 
+def named(directory: Path, pattern: str) -> list[Path]:
+    """As `rglob`, for a directory in which a running broker removes others."""
+    return [path for path in _below(directory) if path.match(pattern)]
+
+
 def _below(*directories: Path) -> list[Path]:
     """`os.walk` passes over a directory that has gone, which `Path.rglob` does not."""
     found = [
