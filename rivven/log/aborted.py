@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from rivven.records.batch import BytesLike, parse_header
+from rivven.records.batch import BytesLike, iterate_batches, parse_header, seal_batch
 
 ENTRIES_MAX = 16_384
 """A segment is closed after this many aborts, so that an index takes at most 384 KiB."""
@@ -111,6 +111,20 @@ class AbortedBatches:
         own = self._by_producer.get(producer_id, ())
         at = bisect_right(own, offset, key=_marker_offset)
         return own[at] if at < len(own) and own[at].first_offset <= offset else None
+
+
+def emptied(aborted: Iterable[Aborted], batches: bytes) -> bytes:
+    """Replace the batches of these transactions by empty ones of no producer, at the same offsets."""
+    unwanted, result = AbortedBatches(sorted(aborted, key=_marker_offset)), bytearray()
+    for at, header in iterate_batches(batches):
+        if unwanted.find(header.producer_id, header.base_offset):
+            empty = header._replace(
+                attributes=0, producer_id=-1, producer_epoch=-1, base_sequence=-1, record_count=0
+            )
+            result += seal_batch(empty, b"")
+        else:
+            result += batches[at : at + header.size_bytes]
+    return bytes(result)
 
 
 def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[list[Aborted], list[BytesLike]]:

@@ -8,6 +8,7 @@ from rivven.cluster.replication.leading import Leadership, misses_tombstones
 from rivven.cluster.replication.messages import Diverged, Part, Position, Restart
 from rivven.cluster.replication.replica import Replica
 from rivven.errors import StorageFailed
+from rivven.log.aborted import Aborted, decode_entries, emptied
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reading import ReadResult
@@ -33,6 +34,21 @@ def _has_wrong_times(log: PartitionLog, result: ReadResult) -> bool:
     return segment.wrong_timestamps
 
 
+async def _aborted_without_marker(log: PartitionLog) -> list[Aborted]:
+    """A repair gave up their markers, so on a follower the producer's next commit would show them."""
+    return [
+        each
+        for part in log.usable().notes.given_up
+        for each in decode_entries(await log.aborted_entries(part.first_offset, part.next_offset))
+        if part.first_offset <= each.marker_offset < part.next_offset
+    ]
+
+
+def _may_lack_markers(log: PartitionLog, offset: int) -> bool:
+    given_up = log.usable().notes.given_up
+    return bool(given_up and log.transactions) and any(offset < part.first_offset for part in given_up)
+
+
 class SharedReads:
     """Gives all followers the buffer that was read for the first. Only uncommitted batches are shared, which
     no compaction changes."""
@@ -54,7 +70,7 @@ class SharedReads:
             self._bytes -= result.size
         else:
             result = log.reader.read(offset, READ_BYTES, log.written_end, at_least_one=True)
-            if result is not None and _has_wrong_times(log, result):
+            if result is not None and (_has_wrong_times(log, result) or _may_lack_markers(log, offset)):
                 return None
             takers = len(leadership.counted) - 1
         if fresh and takers > 1 and result and result.size and self._bytes < SHARED_BYTES_MAX:
@@ -120,11 +136,16 @@ class Feed:
     async def read_cold(self) -> None:
         """Read what `take` could not. Raises RivvenError."""
         log, wanted = self.replica.log, self._wanted()
+        aborted = await _aborted_without_marker(log) if _may_lack_markers(log, wanted[0]) else []
         end = log.written_end
         result = await log.reader.read_cold(wanted[0], READ_BYTES, end, at_least_one=True)
         if _has_wrong_times(log, result):
             job = partial(with_true_timestamps, b"".join(result.buffers))
             result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
+        if aborted:
+            empty = partial(emptied, aborted, b"".join(result.buffers))
+            batches = await on_worker(log.context.threads, log.context.readers, empty)
+            result = result._replace(buffers=[batches], size=len(batches))
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
 
     def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:

@@ -6,6 +6,9 @@ import asyncio
 
 import pytest
 
+from rivven.log.dump import dump_segment
+from rivven.log.repairing import Repair
+from rivven.log.segment import segment_path
 from tests.simulation.replication.nodes import World
 from tests.simulation.replication.test_nodes import simulated
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
@@ -70,3 +73,25 @@ def test_a_follower_that_missed_a_dropped_marker_begins_anew(monkeypatch):
     monkeypatch.setattr("rivven.cluster.replication.leading.misses_tombstones", lambda *_: False)
     with pytest.raises(AssertionError, match="the copies differ"):
         World().run(miss_a_marker)
+
+
+@pytest.mark.parametrize("sealed", ["true", "false"])
+def test_a_copy_of_a_log_whose_marker_was_given_up_shows_no_aborted_record(monkeypatch, sealed):
+    async def copy_after_repair(world):
+        await world.topic((1, 2), min_insync_replicas=1, encryption_enabled=sealed)
+        await world.stop(2)
+        await write(world, data(7, b"no", b"never"), data(-1, b"plain"), ending(7, ABORT))
+        await write(world, data(7, b"yes"), ending(7, COMMIT))
+        path = segment_path(world.copy(1).log.path, 0)
+        await world.stop(1)
+        with Repair(world.disks[1], path) as repair:
+            repair.losses(list(dump_segment(world.disks[1], path))[2].position)
+            repair.give_up()
+        await world.start(1, 2)
+        await world.stop(3)
+        await assert_all_show(world, b"plain", b"yes")
+
+    World().run(copy_after_repair)
+    monkeypatch.setattr("rivven.cluster.replication.feeding.emptied", lambda _, batches: batches)
+    with pytest.raises(AssertionError, match="the copies differ"):
+        World().run(copy_after_repair)
