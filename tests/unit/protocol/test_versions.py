@@ -75,3 +75,21 @@ def test_features_with_minimum_zero_are_hidden_from_version_3() -> None:
     assert (finalized.min_version_level, finalized.max_version_level) == (1, 25)
     assert answer.finalized_features_epoch == 4
     assert parsed(answers, 2).supported_features == []
+
+
+PROMISED = """
+0:0-13 1:4-18 2:1-11 3:0-13 8:2-10 9:1-10 10:0-6 11:0-9 12:0-4 13:0-5 14:0-5 15:0-6 16:0-5 17:0-1 18:0-5
+19:2-7 20:1-6 21:0-2 22:0-5 23:2-4 24:0-3 25:0-4 26:0-5 27:1-2 28:0-5 29:1-3 30:1-3 31:1-3 32:1-4 33:0-2
+34:1-2 35:1-5 36:0-2 37:0-3 38:1-3 39:1-2 40:1-2 41:1-3 42:0-3 43:0-2 44:0-1 45:0-1 46:0 47:0 48:0-1
+49:0-1 50:0 51:0 55:0-2 57:0-2 60:0-2 61:0 64:0 65:0 66:0-2 68:0-1 69:0-1 71:0 72:0 74:0-1 75:0 76:1
+77:1 78:1-2 79:1-2 90:0-1 91:0 92:0
+"""
+"""Every API key that clients and tools of Kafka 4.x use at a broker, with its versions."""
+
+
+def test_the_ranges_are_those_that_clients_of_kafka_need() -> None:
+    offered = [
+        f"{key:d}:{low}" + (f"-{high}" if high > low else "")
+        for key, (low, high) in sorted(API_RANGES.items())
+    ]
+    assert offered == PROMISED.split()
