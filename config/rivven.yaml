@@ -60,6 +60,20 @@ listeners:
 #   # A node that is silent for this long loses its leaderships.
 #   session_timeout_secs: 5
 
+# Uses more than one core.
+processes:
+  # How many processes serve; one by default. A lower number than before moves the partitions of the
+  # others.
+  count: null
+  # Each further process binds and advertises all ports this much higher. Needed for more than one
+  # process; 10 with --dev.
+  port_step: null
+  # Without a section cluster: the port on 127.0.0.1 where the first process listens for the others. It
+  # is 9393, or with --dev the port after that for clients.
+  peer_port: null
+  # With key_source kms or vault: a key of its own for each further process.
+  keys: []
+
 # Shared by the listeners.
 server:
   # Certificate of every TLS listener without its own.

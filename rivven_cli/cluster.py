@@ -78,7 +78,7 @@ def drain(
     """Move a node's leaderships and copies to the others, and wait until it is empty."""
     if within is not None and (undo or no_wait):
         raise click.UsageError("--within does not go with --undo or --no-wait.")
-    copies = node_in(fetch(session), node)["copies"]
+    copies = _with_further(fetch(session), node)["copies"]
     _change(session, node, "drain", draining=not undo, dry_run=dry_run)
     if undo:
         message = f"node {node} {_is(dry_run)} in use again; `rivven cluster rebalance` gives it its share"
@@ -90,10 +90,16 @@ def drain(
     done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
 
 
+def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
+    """The first process of a machine is drained together with the others, so their copies count too."""
+    meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
+    return node_in(found, node) | {key: sum(each[key] for each in meant) for key in ("copies", "stranded")}
+
+
 def _wait_until_empty(session: Session, node: int, copies: int, within: float | None) -> None:
     with Progress("copies moved") as progress:
         for found in watch(session, within):
-            own = node_in(found, node)
+            own = _with_further(found, node)
             progress.update(max(0, copies - own["copies"]), copies)
             if not own["draining"]:
                 raise CommandFailed(f"somebody has ended the draining of node {node}")

@@ -12,7 +12,7 @@ from rivven_cli.cluster_status import listed
 from rivven_cli.config import load_config
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
-from rivven_cli.server import ready_file_option, serve, start_failures
+from rivven_cli.server import processes_option, ready_file_option, serve, start_failures
 
 if TYPE_CHECKING:
     from rivven.config.models import Config
@@ -49,7 +49,8 @@ def secret(output: str) -> None:
 @click.argument("members", metavar="HOST:PORT...", nargs=-1, required=True)
 @_config
 @ready_file_option
-def join(members: tuple[str, ...], config_path: Path, ready_file: Path | None) -> int:
+@processes_option
+def join(members: tuple[str, ...], config_path: Path, ready_file: Path | None, processes: int | None) -> int:
     """Run this machine as a node, in the foreground. HOST:PORT is the cluster listener of a member.
 
     Later starts may use this command or `rivven server`.
@@ -64,7 +65,7 @@ def join(members: tuple[str, ...], config_path: Path, ready_file: Path | None) -
     config = _of_node(config_path)
     assert config.cluster is not None
     section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
-    return serve(config.model_copy(update={"cluster": section}), config_path, ready_file)
+    return serve(config.model_copy(update={"cluster": section}), config_path, ready_file, processes)
 
 
 @click.command()

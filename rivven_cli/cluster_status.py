@@ -46,7 +46,7 @@ _OF_PARTITIONS = {
     ),
     "few_copies": (
         "topics with fewer than three copies",
-        "with three nodes: rivven topic alter NAME --replicas 3",
+        "with three machines: rivven topic alter NAME --replicas 3",
     ),
 }
 _SHARED_SETTINGS = {
@@ -151,16 +151,18 @@ def advice(found: Status) -> Iterator[tuple[str, str]]:
 
 def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]]:
     members = [node for node in nodes if node["version"]]
+    machines = sum(node.get("beside") is None for node in members)
     for node in members:
         number, offset = node["id"], node["clock_offset_ms"] or 0
         if node["draining"] and not node["copies"]:
             yield f"node {number} is drained", f"rivven cluster remove {number}"
-        elif not node["copies"] and node["state"] == "up" and len(members) >= 3:
+        elif not node["copies"] and node["state"] == "up" and (machines >= 3 or machines < len(members)):
             yield f"node {number} has no partitions", "rivven cluster rebalance"
         if abs(offset) > CLOCKS_APART_MS:
             yield f"the clock of node {number} is {offset / 1000:+.0f} s from the leader's", "set all by NTP"
-    if len(members) < 3:
-        yield "fewer than three nodes cannot bear the loss of one", "add nodes with: rivven cluster join"
+    if machines < 3:
+        what = "nodes" if machines == len(members) else "machines"
+        yield f"fewer than three {what} cannot bear the loss of one", "add nodes with: rivven cluster join"
     if len({node["version"] for node in members}) > 1:
         yield "the nodes run different versions", "restart the older ones with the new version, one by one"
     if min((node["newest_level"] for node in members), default=level) > level:
@@ -184,4 +186,6 @@ def listed(count: int, names: list[str]) -> str:
 
 def _row(node: dict[str, Any], leader: int | None) -> dict[str, Any]:
     role = "leader" if node["id"] == leader else "voter" if node["voter"] else None
+    if node.get("beside") is not None:
+        role = f"beside {node['beside']}"
     return node | {"role": role, "state": node["state"] + (",draining" if node["draining"] else "")}

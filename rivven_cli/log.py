@@ -108,6 +108,7 @@ def repair(
     from rivven.log.repairing import Repair
     from rivven.log.scanning import BatchDamaged
 
+    _name_further(path)
     if position is not None and path.suffix != ".log":
         raise click.UsageError("--position goes with a .log file.")
     try:
@@ -147,6 +148,16 @@ def repair(
     except (OSError, ValueError, RivvenError) as error:
         reason = error.message if isinstance(error, RivvenError) else _reason(error, path)
         raise CommandFailed(reason, "", Exit.STORAGE) from None
+
+
+def _name_further(path: Path) -> None:
+    from rivven.log.files import OsFiles
+    from rivven.log.verify import further_directories
+
+    for directory in further_directories(OsFiles(), str(path)) if path.is_dir() else ():
+        click.echo(
+            f"{directory} belongs to another process, and is not looked at: name it to repair it.", err=True
+        )
 
 
 def _question(losses: int, cut_bytes: int, log_start: int | None) -> str:

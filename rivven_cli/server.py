@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,6 +34,12 @@ ready_file_option = click.option(
     metavar="FILE",
     help="Written once clients are served.",
 )
+processes_option = click.option(
+    "--processes",
+    type=click.IntRange(1, 64),
+    metavar="N",
+    help="Use N cores: one broker process for each, with its own ports. Overrides processes.count.",
+)
 
 
 @click.group(invoke_without_command=True)
@@ -48,6 +55,7 @@ ready_file_option = click.option(
 )
 @_data_dir
 @ready_file_option
+@processes_option
 @click.pass_context
 def server(
     ctx: click.Context,
@@ -56,10 +64,11 @@ def server(
     port: int | None,
     data_dir: Path | None,
     ready_file: Path | None,
+    processes: int | None,
 ) -> int | None:
     """Run a broker in the foreground until SIGTERM or Ctrl-C; a second Ctrl-C stops at once."""
     if ctx.invoked_subcommand is not None:
-        if dev or any(given is not None for given in (config_path, port, data_dir, ready_file)):
+        if dev or any(given is not None for given in (config_path, port, data_dir, ready_file, processes)):
             raise click.UsageError("Options of `server` stand behind the subcommand.")
         return None
     if port is not None and not dev:
@@ -67,18 +76,28 @@ def server(
     # Start-up only makes things that stay: collecting meanwhile took a fifth of it. `settle` turns it on
     # again.
     gc.disable()
-    return serve(_configuration(config_path, dev, data_dir, port), config_path, ready_file)
+    return serve(_configuration(config_path, dev, data_dir, port), config_path, ready_file, processes)
 
 
-def serve(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
+def serve(
+    config: Config, config_path: Path | None, ready_file: Path | None, processes: int | None = None
+) -> int:
     """Run a broker until it ends, and return its exit code."""
     from rivven.app.serve import run
+    from rivven.config.processes import PROCESSES_NAME
     from rivven.telemetry import configure_logging, get_logger
 
+    if processes is not None:
+        section = config.processes.model_copy(update={"count": processes})
+        config = config.model_copy(update={"processes": section})
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure:
         get_logger("rivven").warning("insecure: true - anybody who reaches a listener may do everything")
     try:
+        if (config.processes.count or 1) > 1 or os.path.lexists(config.data_dir / PROCESSES_NAME):
+            from rivven.app.processes import supervisor
+
+            return supervisor.run(config, config_path=config_path, ready_file=ready_file)
         return run(config, config_path=config_path, ready_file=ready_file)
     finally:
         handler.close()

@@ -35,6 +35,7 @@ from rivven.app.limiting import Limiting, build_admission, record_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.network import Network, asks_for_certificates
 from rivven.app.process import settle_after_growth
+from rivven.app.processes.role import Role
 from rivven.app.secrets import decoy_key, token_key
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
@@ -110,6 +111,7 @@ class Broker:
         self._tls = TlsMaterial(config, self._clock, self._metrics, self._auditing.trail)
         self._cluster: Cluster | None = None
         self._ready = False
+        self.role = Role()
         self.stopping = asyncio.Event()
         self.failure: StartFailed | None = None
         """Why the broker itself has set `stopping`."""
@@ -130,7 +132,9 @@ class Broker:
             from rivven.app.cluster import Cluster
 
             trail = self._auditing.trail
-            self._cluster = Cluster(config, self._config_path, self._storage, trail, self._clock, self._fail)
+            self._cluster = Cluster(
+                config, self._config_path, self._storage, trail, self._clock, self._fail, self.role
+            )
             await self._cluster.open_storage()
         await self._storage.open_keys(self._tasks)
         await self._auditing.start()
@@ -142,6 +146,7 @@ class Broker:
             await open_metadata(self._metadata, self._storage)
         else:
             self._metadata = await self._cluster.open_metadata()
+            self.role.check_further(self._metadata.image.nodes, config.node.id)
         return self._metadata
 
     def _fail(self, failure: StartFailed) -> None:

@@ -18,6 +18,7 @@ from rivven import __version__
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import found
 from rivven.app.metadata import make_metadata, new_machine
+from rivven.app.processes.role import Role
 from rivven.app.storage import METADATA_JOURNAL, Storage
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
@@ -79,8 +80,10 @@ class Cluster:
         trail: AuditTrail,
         clock: Clock,
         failed: Callable[[StartFailed], None],
+        role: Role | None = None,
     ) -> None:
         assert config.cluster is not None
+        self._role = role or Role()
         self._config = config
         self._config_path = config_path
         self._settings = settings = config.cluster
@@ -89,7 +92,7 @@ class Cluster:
         self._clock = clock
         self._failed = failed
         self._tasks = Tasks()
-        self.links = PeerNetwork(config, config_path, clock)
+        self.links = PeerNetwork(config, None if self._role.alone else config_path, clock)
         self.links.bind()
         self._roster = NodeRoster(self.links.address, os.urandom(8).hex())
         self._greeter = Greeter(
@@ -181,6 +184,7 @@ class Cluster:
         roster.learn(file.state.nodes or NodeList())
         if file.state.member:
             log = await self._read_log(file)
+            self._role.check_alone(log.committed.image.nodes)
             self.former_ids = list(log.committed.image.topics_by_id)
             standing = await greeter.ask_standing()
             greeter.raise_if_incompatible()
@@ -282,6 +286,8 @@ class Cluster:
             defaults=dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()),
             wants_approval=self._settings.enrolment == "approve",
             default_factor=factor if isinstance(factor, int) else None,
+            beside=self._role.beside,
+            surplus=self._role.surplus,
         )
         if self._settings.isolated == "stop":
             reason = "this node is cut off from the cluster"

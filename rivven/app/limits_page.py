@@ -320,6 +320,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("frame of a member", "peers.wire:FRAME_BYTES_MAX", CLOSED, "bytes"),
         L("calls in progress on a connection", "peers.calls:CALLS_MAX", "`BROKER_NOT_AVAILABLE` (8)"),
         L("unsent on a connection", "peers.calls:UNSENT_BYTES_MAX", "`BROKER_NOT_AVAILABLE` (8)", "bytes"),
+        L("processes of a machine", "config.processes:PROCESSES_MAX", START, "", "processes.count"),
         L("addresses to join at", "config.cluster:JOIN_ADDRESSES_MAX", START, "", "cluster.join"),
     ),
     "Configuration": (

@@ -16,6 +16,8 @@ import os
 from rivven.app.auditing import Auditing
 from rivven.app.engine import require_engine
 from rivven.app.metadata import offline_metadata, offline_storage
+from rivven.app.processes.layout import as_only_process
+from rivven.app.processes.role import Role
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
@@ -44,8 +46,9 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
             "name it with --data-dir, or the broker's configuration with --config",
             ExitCode.DATA_DIRECTORY,
         )
-    reset = _reset_alone if alone or config.cluster is None else _reset_as_member
-    made = asyncio.run(reset(config, name))
+    own, role = as_only_process(config), Role(alone=config.cluster is None)
+    single = alone or own.cluster is None
+    made = asyncio.run(_reset_alone(config, name) if single else _reset_as_member(own, name, role))
     if config.dev and name == DEV_ADMIN:
         directory = config.data_dir / DEV_DIRECTORY
         with contextlib.suppress(OSError, ValueError):  # the password is shown anyway
@@ -65,14 +68,14 @@ async def _reset_alone(config: Config, name: str) -> FirstAdmin:
             await auditing.trail.close()
 
 
-async def _reset_as_member(config: Config, name: str) -> FirstAdmin:
+async def _reset_as_member(config: Config, name: str, role: Role) -> FirstAdmin:
     require_engine()
     from rivven.app.cluster import Cluster
 
     clock, failures = SystemClock(), list[StartFailed]()
     async with offline_storage(config) as (storage, _):
         auditing = Auditing(_with_a_file(config), OsFiles(), clock, Metrics())
-        cluster = Cluster(config, None, storage, auditing.trail, clock, failures.append)
+        cluster = Cluster(config, None, storage, auditing.trail, clock, failures.append, role)
         try:
             await auditing.start()
             async with asyncio.timeout(MAJORITY_SECONDS):

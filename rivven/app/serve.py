@@ -15,7 +15,9 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
 from rivven.app.broker import Broker
 from rivven.app.event_loop import loop_factory
@@ -30,22 +32,33 @@ from rivven.core.tasks import Tasks
 
 _log = logging.getLogger("rivven.app")
 
+_Broker = TypeVar("_Broker", bound=Broker)
+
 
 def run(config: Config, *, config_path: Path | None = None, ready_file: Path | None = None) -> int:
     """Serve until a signal; returns the exit code."""
+    return run_broker(
+        config, lambda: Broker(config, config_path=config_path), lambda _, facts: announce(facts, ready_file)
+    )
+
+
+def run_broker(
+    config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
+) -> int:
+    """Like `run`, for a broker that the caller makes. `ready` gets the facts of the ready line."""
     try:
         with asyncio.Runner(loop_factory=loop_factory(os.environ)) as runner:
-            return runner.run(_serve(config, config_path, ready_file))
+            return runner.run(_serve(config, make, ready))
     except StartFailed as failure:
         print_failure(failure)
         return failure.exit_code
     except KeyboardInterrupt:
         return ExitCode.FORCED
     finally:
-        _drop_unwritable_output()
+        drop_unwritable_output()
 
 
-def _drop_unwritable_output() -> None:
+def drop_unwritable_output() -> None:
     """Python exits with code 120 if it cannot flush its output, as happens once the terminal is closed."""
     for descriptor in (1, 2):
         try:
@@ -59,14 +72,16 @@ def print_failure(failure: StartFailed) -> None:
     sys.stderr.write(f"rivven: {failure.reason}\n  hint: {failure.hint}\n")
 
 
-async def _serve(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
+async def _serve(
+    config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
+) -> int:
     warn_about_host(config, raise_descriptor_limit(), SystemClock())
     bound_allocator()
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
-    broker = Broker(config, config_path=config_path)
+    broker = make()
     stop = broker.stopping
-    _install_signals(stop)
+    install_signals(stop, EVENTS.wake_all)
     try:
         started = await _start(broker, stop)
     except BaseException:
@@ -82,7 +97,7 @@ async def _serve(config: Config, config_path: Path | None, ready_file: Path | No
     for line in broker.start_lines:
         sys.stdout.write(line + "\n")
     sys.stdout.flush()
-    _announce(broker.ready_facts() | {"event_loop": event_loop}, ready_file)
+    ready(broker, broker.ready_facts() | {"event_loop": event_loop})
     await broker.start_metrics()
     settle_late_imports()
     notify(os.environ, "READY=1", "STATUS=serving")
@@ -137,7 +152,7 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
     return True
 
 
-def _announce(facts: dict[str, object], ready_file: Path | None) -> None:
+def announce(facts: dict[str, object], ready_file: Path | None) -> None:
     line = json.dumps(facts)
     if ready_file is None:
         sys.stdout.write(line + "\n")
@@ -149,7 +164,7 @@ def _announce(facts: dict[str, object], ready_file: Path | None) -> None:
     partial.replace(ready_file)
 
 
-def _install_signals(stop: asyncio.Event) -> None:
+def install_signals(stop: asyncio.Event, reload: Callable[[], None]) -> None:
     loop = asyncio.get_running_loop()
 
     def interrupted() -> None:
@@ -159,7 +174,7 @@ def _install_signals(stop: asyncio.Event) -> None:
 
     def look_again() -> None:
         _log.info("SIGHUP: looking at the watched files")
-        EVENTS.wake_all()
+        reload()
 
     loop.add_signal_handler(signal.SIGTERM, stop.set)
     loop.add_signal_handler(signal.SIGINT, interrupted)

@@ -60,6 +60,8 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
 
         yield require_engine
         yield partial(PeerNetwork, config, None, clock)
+    if (config.processes.count or 1) > 1:
+        yield partial(_processes, config, clock)
     yield partial(load_mechanisms, config)
     yield partial(Tracing, config)
     yield partial(build_sink, config.client_metrics, metrics)
@@ -81,6 +83,18 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
             yield RolesFile(roles.file, _UnknownRoles(), metrics, f"{where}.rbac.file").open
     if shadow.acl.file is not None:
         yield AclFile(shadow.acl.file, metrics).open
+
+
+def _processes(config: Config, clock: SystemClock) -> None:
+    from rivven.app.processes.layout import wanted_configs
+    from rivven.peers.network import PeerNetwork
+
+    _, *further = wanted_configs(config)
+    if config.cluster is None:
+        require_engine()
+    elif config.cluster.tls is not None:
+        for own in further:
+            PeerNetwork(own, None, clock)
 
 
 def _key_provider(config: Config) -> None:

@@ -46,8 +46,8 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
 
 
 def _concerns_configuration(parts: list[str]) -> bool:
-    # RIVVEN_CLUSTER is a likely name for a variable of the operator, and a text cannot set a section.
-    return len(parts) > 1 or (parts[0] in fields_at(()) and parts[0] != "cluster")
+    # These two are likely names for a variable of the operator, and a text cannot set a section.
+    return len(parts) > 1 or (parts[0] in fields_at(()) and parts[0] not in ("cluster", "processes"))
 
 
 def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:

@@ -31,6 +31,7 @@ from rivven.config.file_keys import is_given, value_of
 from rivven.config.limits import LimitsConfig
 from rivven.config.listeners import ListenerConfig
 from rivven.config.oidc import issuers_problem
+from rivven.config.processes import ProcessesConfig
 from rivven.config.quotas import RateLimitingConfig, SecurityConfig, ValidationConfig
 from rivven.config.settings import INT_MAX, Kind, SettingError, SettingValue
 from rivven.config.storage import StorageConfig
@@ -96,6 +97,7 @@ class Config(Strict):
     cluster: ClusterConfig | None = Field(
         default=None, description="Makes this node part of a cluster. Without it, the node runs alone."
     )
+    processes: ProcessesConfig = Field(default=ProcessesConfig(), description="Uses more than one core.")
     server: ServerConfig = Field(default=ServerConfig(), description="Shared by the listeners.")
     auth: AuthConfig = Field(default=AuthConfig(), description="Authentication.")
     authorization: AuthorizationConfig = Field(default=AuthorizationConfig(), description="Authorisation.")

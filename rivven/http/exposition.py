@@ -50,9 +50,20 @@ class Exposition:
 
     def answer(self, accept: str) -> tuple[str, bytes]:
         """Content type and metrics in the format that a request's Accept header wants."""
-        if wants_openmetrics(accept):
-            return OPENMETRICS_CONTENT_TYPE, openmetrics.generate_latest(self._registry)  # type: ignore[no-untyped-call]
-        return CONTENT_TYPE, self.render()
+        return rendered(self._registry, accept)
+
+    def plain(self) -> list[object]:
+        """All metrics as values that JSON can carry to another process."""
+        return [
+            (family.name, family.documentation, family.type, [sample[:3] for sample in family.samples])
+            for family in self._registry.collect()
+        ]
+
+
+def rendered(collector: Collector, accept: str) -> tuple[str, bytes]:
+    if wants_openmetrics(accept):
+        return OPENMETRICS_CONTENT_TYPE, openmetrics.generate_latest(collector)  # type: ignore[no-untyped-call]
+    return CONTENT_TYPE, generate_latest(collector)
 
 
 def wants_openmetrics(accept: str) -> bool:

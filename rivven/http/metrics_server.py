@@ -6,6 +6,7 @@ What it needs is imported on a thread after the Kafka listeners are up, so that 
 from __future__ import annotations
 
 import socket
+from abc import abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -23,8 +24,36 @@ CONNECTIONS_MAX = 32  # scrapers and probes; more is a mistake or an attack
 KEEP_ALIVE_SECONDS = 15  # longer than a usual scrape interval would only hold sockets
 
 
-class MetricsServer(HttpListener):
+class MetricsListener(HttpListener):
     """Serves /metrics, /healthz and /readyz between `start` and `stop`; belongs to the event loop."""
+
+    async def start(self) -> Address:
+        """Serve and return the real address; raises OSError when it cannot be had."""
+        address = self.bind()
+        await self._load(self._build)
+        self._accepting.spawn(self._accept(), "metrics listener")
+        _log.info("metrics listener ready", address=str(address))
+        return address
+
+    @abstractmethod
+    def _build(self) -> object:
+        """Make the application. This runs on a thread."""
+
+    def _admit(self, sock: socket.socket, host: str) -> Transport | None:
+        """The oldest idle connection makes room, so that holding connections keeps nobody out."""
+        if len(self._connections) >= CONNECTIONS_MAX:
+            oldest = next((held for held in self._connections if not held.answering), None)
+            if oldest is None:
+                return None
+            oldest.close()
+        return PlainTransport(sock)
+
+    async def _serve(self, connection: HttpConnection) -> None:
+        await connection.serve(self._application, self._requests, KEEP_ALIVE_SECONDS)
+
+
+class MetricsServer(MetricsListener):
+    """The listener of a broker with one process."""
 
     def __init__(
         self,
@@ -38,28 +67,8 @@ class MetricsServer(HttpListener):
         self._health = health
         self._ready = ready
 
-    async def start(self) -> Address:
-        """Serve and return the real address; raises OSError when it cannot be had."""
-        address = self.bind()
-        await self._load(self._build)
-        self._accepting.spawn(self._accept(), "metrics listener")
-        _log.info("metrics listener ready", address=str(address))
-        return address
-
     def _build(self) -> object:
         from rivven.http.application import Application
         from rivven.http.exposition import Exposition
 
         return Application(Exposition(self._metrics).answer, self._health, self._ready)
-
-    def _admit(self, sock: socket.socket, host: str) -> Transport | None:
-        """The oldest idle connection makes room, so that holding connections keeps nobody out."""
-        if len(self._connections) >= CONNECTIONS_MAX:
-            oldest = next((held for held in self._connections if not held.answering), None)
-            if oldest is None:
-                return None
-            oldest.close()
-        return PlainTransport(sock)
-
-    async def _serve(self, connection: HttpConnection) -> None:
-        await connection.serve(self._application, self._requests, KEEP_ALIVE_SECONDS)

@@ -48,7 +48,8 @@ class MissingOwners:
     async def _look(self) -> None:
         self._names = set(filter(self._left_tokens, self._names))
         nodes, unknown = self._metadata.image.nodes, set(self._names)
-        if 2 * len(nodes.alive) <= sum(bool(node.epoch) for node in nodes.by_id.values()):
+        registered = {node.machine for node in nodes.by_id.values() if node.epoch}
+        if 2 * len(nodes.machines(nodes.alive)) <= len(registered):
             return
         for node_id in nodes.alive - {self._metadata.node_id}:
             if unknown:

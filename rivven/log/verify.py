@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from rivven.config.processes import PROCESSES_NAME
 from rivven.config.settings import LONG_MAX
 from rivven.log import framed_file, partition_notes
 from rivven.log.aborted_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
@@ -98,6 +99,19 @@ def verify(files: Files, path: str) -> Report:
     if PARTITIONS_NAME not in names:
         _verify_partition(files, path, report, _known_beside(files, path))
         return report
+    for directory in (path, *further_directories(files, path)):
+        _verify_directory(files, directory, report)
+    return report
+
+
+def further_directories(files: Files, path: str) -> list[str]:
+    """The data directories of the further processes that belong to this one."""
+    folder = f"{path}/{PROCESSES_NAME}"
+    names = sorted(filter(str.isdigit, files.list(folder))) if files.exists(folder) else []
+    return [f"{folder}/{name}" for name in names if files.exists(f"{folder}/{name}/{PARTITIONS_NAME}")]
+
+
+def _verify_directory(files: Files, path: str, report: Report) -> None:
     lock = lock_directory(files, path)
     try:
         partitions = sorted(files.list(f"{path}/{PARTITIONS_NAME}"))
@@ -112,7 +126,6 @@ def verify(files: Files, path: str) -> Report:
         _verify_ends(files, f"{path}/{ENDS_NAME}", ends, report)
     finally:
         lock.release()
-    return report
 
 
 def base_of(path: str) -> int:

@@ -30,6 +30,7 @@ def metrics_page() -> str:
             "- `/readyz`: 200 while clients are served, 503 before, while stopping and after a failed sync.",
             "",
             "Labels hold names from the protocol and the configuration, never names chosen by clients.",
+            "With [several processes](processes.md#one-service), every metric also has the label `node_id`.",
             "",
             "| metric | kind | labels | meaning |",
             "|---|---|---|---|",

@@ -105,11 +105,18 @@ class ThreadedHandler(logging.Handler):
         self._lines: deque[str] = deque()
         self._waiting = threading.Condition()
         self._closing = False
+        self._shared: dict[str, object] = {}
         self.dropped = 0
         self._thread = threading.Thread(target=self._run, name="log-writer", daemon=True)
         self._thread.start()
 
+    def share_stream(self, **fields: object) -> None:
+        """Other processes write to the same stream. These fields tell the lines of this one from theirs."""
+        self._shared = fields
+
     def emit(self, record: logging.LogRecord) -> None:
+        if self._shared:
+            record.fields = {**getattr(record, "fields", {}), **self._shared}
         try:
             line = self.format(record)
         except Exception:  # noqa: BLE001 - a log line that cannot be built must not end a request
@@ -141,8 +148,10 @@ class ThreadedHandler(logging.Handler):
             if dropped:
                 lines.append(self.format(_dropped(dropped)))
             try:
-                self._stream.write("".join(line + "\n" for line in lines))
-                self._stream.flush()
+                # A pipe keeps only short writes of several processes apart.
+                for text in lines if self._shared or not lines else ["\n".join(lines)]:
+                    self._stream.write(text + "\n")
+                    self._stream.flush()
             except (OSError, ValueError):  # the reader went away, or the stream was closed at exit
                 return
             if closing:

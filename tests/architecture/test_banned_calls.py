@@ -161,6 +161,7 @@ RULES = (
         "work on records runs in worker processes; nothing else starts programs",
         {
             "rivven.log.workers": "is the place",
+            "rivven.app.processes.running": "starts the brokers of a machine",
             "rivven.testing.processes": "starts the brokers of tests",
             "rivven_cli.cluster_processes": "starts the nodes of a development cluster",
         },
@@ -203,6 +204,7 @@ RULES = (
             "rivven_keys.secret_reference": "is the place",
             "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
+            "rivven.app.processes.*": "the environment of the children with their secret, and NOTIFY_SOCKET",
             "rivven.log.workers": "the environment of its child",
             "rivven_cli.*": "profiles and overrides",
             "rivven_client.profile": "secrets as env:NAME",

@@ -12,7 +12,7 @@ import pytest
 
 from tests.cluster.machines import section, until
 from tests.shipped.command import RIVVEN, execute, spawn
-from tests.shipped.ports import free_port
+from tests.shipped.ports import free_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -33,11 +33,9 @@ def pids(directory):
 
 @contextmanager
 def running(directory):
-    while (ports := [free_port() for _ in range(23)])[-1] != ports[0] + 22:
-        continue
     log = directory / "terminal"
     with log.open("wb") as terminal:
-        command = [RIVVEN, *START.split()[1:], "--port", str(ports[0]), "--restart-after", "1"]
+        command = [RIVVEN, *START.split()[1:], "--port", str(free_ports(23)), "--restart-after", "1"]
         process = spawn(command, terminal, cwd=directory)
     try:
         until(lambda: "Ctrl-C" in log.read_text() or process.poll() is not None)

@@ -43,3 +43,10 @@ def free_port(host: str = "127.0.0.1") -> int:
                 continue
             return port
     raise AssertionError("no port is free")
+
+
+def free_ports(count: int) -> int:
+    """The first of that many free ports in a row."""
+    while (ports := [free_port() for _ in range(count)])[-1] != ports[0] + count - 1:
+        continue
+    return ports[0]

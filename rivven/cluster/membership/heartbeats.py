@@ -121,7 +121,9 @@ class Heartbeats:
         if refusal := self._roster.refusal(peer):  # Another process of this member may have overtaken it.
             self._links.recheck()
             raise InvalidRequest(refusal)
-        self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
+        node = self._log.committed.image.nodes.by_id.get(peer.node_id)
+        if node is not None and node.software and node.beside is None:  # A machine has one clock.
+            self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
             seen[hello.member] = Seen(hello.process, heartbeat.counter, heartbeat.proof)
         confirmed = self._note(peer.node_id, heartbeat)

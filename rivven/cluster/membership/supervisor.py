@@ -213,7 +213,7 @@ class Supervisor:
         self._planned_version = version
         assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
         moves: dict[PartitionId, tuple[int, ...]] = {}
-        if len(nodes.alive - nodes.draining) >= DEFAULT_COPIES:
+        if len(nodes.machines(nodes.alive - nodes.draining)) >= DEFAULT_COPIES:
             async for partition, row in _rows([topic for topic in topics.by_id.values() if topic.internal]):
                 if len(row.replicas) < DEFAULT_COPIES and not row.moving:
                     target, turn = (
@@ -229,7 +229,7 @@ class Supervisor:
             async for partition, row in _rows(everything):
                 kept = without(row.replicas, nodes.draining)
                 if room > 0 and kept != row.replicas and not row.moving and row.leader >= 0:
-                    target = assigner.filled(kept, len(row.replicas))
+                    target = assigner.off_drained(row.replicas)
                     if len(target) == len(row.replicas):  # Otherwise there is no node to take the copy.
                         moves[partition], room = target, room - 1
         if moves:

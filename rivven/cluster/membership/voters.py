@@ -11,6 +11,7 @@ def choose_voters(
     nodes: Collection[Node], voters: Collection[int], leader: int, gone: Collection[int], most: int
 ) -> set[int]:
     """All ids are member ids. `gone` have been down for so long that another should take their place."""
+    nodes = [node for node in nodes if node.beside is None]  # A machine has one vote.
     candidates = [node for node in nodes if node.alive or node.member in voters]
     present = {node.member for node in candidates if node.member in voters}
     # Two voters stay two while the third is being replaced, but one voter never becomes two.

@@ -1,4 +1,4 @@
-"""Chooses and checks the nodes of replicas: different racks first, then the nodes that have the fewest."""
+"""Chooses and checks the nodes of replicas: one for each machine, on different racks, the emptiest first."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ DEFAULT_COPIES = 3
 
 
 def default_factor(nodes: Nodes) -> int:
-    """Two nodes get one copy, because with two copies either node would stop all writing."""
-    return (
-        DEFAULT_COPIES if sum(bool(node.software) for node in nodes.by_id.values()) >= DEFAULT_COPIES else 1
-    )
+    """Two machines get one copy, because with two copies either would stop all writing."""
+    machines = {node.machine for node in nodes.by_id.values() if node.software}
+    return DEFAULT_COPIES if len(machines) >= DEFAULT_COPIES else 1
 
 
 class Assigner:
@@ -30,11 +29,13 @@ class Assigner:
     def for_topic(self, partitions: int, factor: int) -> list[tuple[int, ...]]:
         """The replicas of new partitions. Each node leads in turn, beginning with those that lead least."""
         hosts = self._hosts
-        if factor > len(hosts):  # A node that is drained for maintenance must not prevent new topics.
+        # A node that is drained for maintenance must not prevent new topics.
+        if factor > len({node.machine for node in hosts}):
             hosts = [node for node in self._nodes.values() if node.software]
-        if factor > len(hosts):
+        if factor > (machines := len({node.machine for node in hosts})):
+            what = "brokers" if machines == len(hosts) else "machines"
             raise RivvenError(
-                f"replication factor {factor} is larger than the number of brokers, {len(hosts)}",
+                f"replication factor {factor} is larger than the number of {what}, {machines}",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
             )
         leaders = [node.node_id for node in hosts if node.alive] or [node.node_id for node in hosts]
@@ -49,10 +50,21 @@ class Assigner:
         """Add live nodes to `kept` until there are `factor`, or none is left."""
         return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
+    def off_drained(self, replicas: tuple[int, ...]) -> tuple[int, ...]:
+        """Replace drained nodes, within their machine if possible. The result may be too short."""
+        kept: tuple[int, ...] = ()
+        for old in (self._nodes[node_id] for node_id in replicas):
+            near = [node for node in self._hosts if node.alive and node.machine == old.machine]
+            kept += self._filled((), 1, near, Counter()) if old.draining else (old.node_id,)
+        return self.filled(kept, len(replicas))
+
     def _filled(
         self, chosen: tuple[int, ...], factor: int, hosts: Sequence[Node], of_topic: Counter[int]
     ) -> tuple[int, ...]:
-        while len(chosen) < factor and (others := [node for node in hosts if node.node_id not in chosen]):
+        while len(chosen) < factor:
+            taken = {self._nodes[node].machine for node in chosen}
+            if not (others := [node for node in hosts if node.machine not in taken]):
+                break
             racks = [rack for node in chosen if (rack := self._nodes[node].rack) is not None]
             *_, best = min(
                 (
@@ -77,6 +89,8 @@ def check_replicas(nodes: Nodes, assignments: Iterable[tuple[int, ...]]) -> None
             problem = "a partition needs at least one replica, and each on another broker"
         elif unknown := [key for key in replicas if key not in nodes.by_id or not nodes.by_id[key].software]:
             problem = f"there is no broker {unknown[0]}"
+        elif len(nodes.machines(replicas)) < len(replicas):
+            problem = f"brokers {list(replicas)} would put two copies on one machine"
         else:
             continue
         raise RivvenError(problem, ErrorCode.INVALID_REPLICA_ASSIGNMENT)

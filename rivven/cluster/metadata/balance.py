@@ -60,11 +60,13 @@ class _Load:
         self._lightest = self._lightest or sorted(hosts, key=self._of)
         for source in sorted(replicas, key=self._of)[::-1]:
             others = without(replicas, (source,))
+            taken = [hosts[node].machine for node in others]
             present = (_in_rack(hosts, source, others), self._of(source, 1))
             for target in self._lightest:
                 if (0, self._of(target)) >= present:
                     break
-                if target not in replicas and (_in_rack(hosts, target, others), self._of(target)) < present:
+                free = target != source and hosts[target].machine not in taken
+                if free and (_in_rack(hosts, target, others), self._of(target)) < present:
                     self._shift(source, target)
                     return tuple(target if node == source else node for node in replicas)
         return replicas
@@ -142,7 +144,7 @@ def plan_copies(nodes: Nodes, topics: Topics, topic: Topic, copies: int) -> Plan
         target = fewer(row) if len(row.target) > copies else assigner.filled(row.target, copies)
         if len(target) < copies:
             raise RivvenError(
-                f"{copies} copies need as many running nodes that are not drained; there are {len(target)}",
+                f"{copies} copies need as many live machines that are not drained; there are {len(target)}",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
             )
         if target != row.target:

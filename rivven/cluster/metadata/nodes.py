@@ -5,7 +5,7 @@ It is empty on a single node. Commands that also change partitions are in `place
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
 from msgspec import Struct, convert, to_builtins
@@ -25,6 +25,9 @@ CONSUMER_GROUPS_LEVEL = 2
 
 CLIENT_METRICS_LEVEL = 3
 """From this level on, every node understands subscriptions to the metrics of clients."""
+
+PROCESSES_LEVEL = 3
+"""From this level on, every node treats the processes of a machine as one failure domain."""
 
 LEVELS = (1, 3)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
@@ -58,6 +61,15 @@ class Node(Struct, frozen=True, omit_defaults=True):
     wants_approval: bool = False
     """While any node has this, even one that is down, new nodes need approval."""
     default_factor: int | None = None
+    beside: int | None = None
+    """The first process of its machine, if this node is a further one. Such a node never votes."""
+    surplus: bool = False
+    """Its machine was started with fewer processes, so it runs only to hand over its copies."""
+
+    @property
+    def machine(self) -> int:
+        """Nodes with the same value fail together."""
+        return self.node_id if self.beside is None else self.beside
 
     @property
     def encrypts(self) -> bool:
@@ -165,6 +177,20 @@ class Nodes:
     def hosts(self) -> list[Node]:
         """The nodes that may be given replicas: they have registered once, though they may be down now."""
         return [node for node in self.by_id.values() if node.software and not node.draining]
+
+    def machines(self, node_ids: Iterable[int]) -> set[int]:
+        return {self.by_id[node_id].machine for node_id in node_ids}
+
+    def further(self, node_id: int) -> list[Node]:
+        """The other processes of the machine whose first process this is."""
+        return [node for node in self.by_id.values() if node.beside == node_id]
+
+    def check_processes(self) -> None:
+        if self.level < PROCESSES_LEVEL:
+            raise RivvenError(
+                f"several processes need cluster level {PROCESSES_LEVEL}, and the cluster is at {self.level}",
+                ErrorCode.UNSUPPORTED_VERSION,
+            )
 
     def known(self, node_id: int) -> Node:
         if node_id not in self.by_id:

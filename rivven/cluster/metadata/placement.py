@@ -47,7 +47,10 @@ class FenceNode(Struct, frozen=True):
 
 
 class DrainNode(Struct, frozen=True):
-    """Move leaderships and then replicas off a node, or stop doing so. Reply: None."""
+    """Move leaderships and then replicas off a node, or stop doing so. Reply: None.
+
+    The first process of a machine stands for all of them.
+    """
 
     node_id: int
     draining: bool = True
@@ -231,7 +234,15 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     nodes.check_encryption(node.node_id, node.encrypts)
     others = (nodes.by_id[other] for other in sorted(nodes.alive - {node.node_id}))
     _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
-    draft.put_node(replace(node, epoch=nodes.counter + 1, alive=True, draining=old.draining))
+    if old.software and old.beside != node.beside:
+        raise RivvenError(
+            f"node {node.node_id} belongs to another machine", ErrorCode.DUPLICATE_BROKER_REGISTRATION
+        )
+    draining = node.surplus or (old.draining and not old.surplus)
+    if node.beside is not None:
+        nodes.check_processes()
+        draining |= nodes.known(node.beside).draining
+    draft.put_node(replace(node, epoch=nodes.counter + 1, alive=True, draining=draining))
     draft.change_all(
         node.node_id, lambda row, rules: rows.restarted(row, node.node_id, rules, clean=command.clean)
     )
@@ -258,9 +269,11 @@ def _fence(draft: _Draft, command: FenceNode) -> None:
 
 
 def _drain(draft: _Draft, command: DrainNode) -> None:
-    node = draft.nodes.known(command.node_id)
-    if node.draining != command.draining:
+    meant = [draft.nodes.known(command.node_id), *draft.nodes.further(command.node_id)]
+    changing = [node for node in meant if node.draining != command.draining and not node.surplus]
+    for node in changing:
         draft.put_node(replace(node, draining=command.draining))
+    for node in changing:
         draft.change_all(node.node_id, rows.settled)
 
 
@@ -281,6 +294,8 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
     others = sorted(draft.nodes.alive - {node_id})
     if not others:
         raise InvalidRequest(f"node {node_id} is the last one that runs")
+    if further := [other.node_id for other in draft.nodes.further(node_id)]:
+        raise InvalidRequest(f"the machine of node {node_id} also has nodes {further}; remove those first")
     if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
         raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
 
@@ -289,6 +304,9 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
         removing = row.removing if node_id in row.removing else ()
+        second = [new for new in replicas if without(rows.predecessors(row, new, rules), (node_id,))]
+        if second and not (adding and removing):  # The move ends, and no machine may keep two copies.
+            replicas, removing = without(replicas, second), ()
         return rows.settled(rows.changed(row, replicas=replicas, adding=adding, removing=removing), rules)
 
     draft.put_node(replace(node, alive=False))

@@ -48,6 +48,10 @@ class Row(Struct, frozen=True, gc=False):
         """The replicas once a reassignment has ended."""
         return without(self.replicas, self.removing)
 
+    @property
+    def only_copy_moves(self) -> bool:
+        return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
+
     def floor(self, min_insync: int) -> int:
         """`min.insync.replicas` as it applies here. Replicas that are still being added do not raise it."""
         return min(min_insync, len(self.replicas) - len(self.adding))
@@ -65,6 +69,8 @@ class Rules(Struct, frozen=True):
     min_insync: int
     unclean: bool
     durable: bool
+    beside: tuple[tuple[int, int], ...] = ()
+    """Each further process of a machine, with the first one."""
 
 
 def without(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
@@ -108,7 +114,7 @@ def settled(row: Row, rules: Rules) -> Row:
 def elected_uncleanly(row: Row, rules: Rules) -> Row:
     """Let the first live replica lead with whatever it has."""
     for node in without(row.replicas, row.failed):
-        if node in rules.alive:
+        if node in rules.alive and not predecessors(row, node, rules):
             return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1)
     return row
 
@@ -117,9 +123,29 @@ def altered(row: Row, joining: Collection[int], leaving: Collection[int], rules:
     """Grant as much of a leader's request as is safe. The partition epoch rises in any case, which tells the
     leader that no copy of its request can take effect later."""
     row = changed(row, synced=(*row.synced, *joining), failed=without(row.failed, joining))
+    for node in joining:
+        row = _succeeded(row, node, rules)
     # The dead leave first, or a slow replica would leave in their place.
     row = settled(row, rules)
     return _shrunk(row, without(leaving, (row.leader,)), rules)
+
+
+def predecessors(row: Row, node: int, rules: Rules) -> tuple[int, ...]:
+    """The replicas on the same machine whose copy is moving to this node."""
+    if not (row.removing and rules.beside) or node not in row.target:
+        return ()
+    firsts = dict(rules.beside)
+    return tuple(old for old in row.removing if firsts.get(old, old) == firsts.get(node, node))
+
+
+def _succeeded(row: Row, node: int, rules: Rules) -> Row:
+    """A copy that moves within a machine replaces the old one in the step in which it becomes synced.
+    So a machine never counts twice for `min.insync.replicas`."""
+    if not (old := predecessors(row, node, rules)):
+        return row
+    adding = without(row.adding, (node,)) if without(old, row.adding) else row.adding
+    leader = node if row.leader in old else row.leader
+    return changed(row, replicas=without(row.replicas, old), adding=adding, leader=leader)
 
 
 def restarted(row: Row, node: int, rules: Rules, *, clean: bool) -> Row:

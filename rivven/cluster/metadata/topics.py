@@ -305,7 +305,8 @@ def rules_of(image: Image, configs: Mapping[str, str]) -> Rules:
     """The rules for the rows of a topic with these settings of its own."""
     config = running_config(configs, image.broker.topic_defaults(image.of(BrokerConfigs).by_scope))
     nodes, unclean = image.of(Nodes), config.unclean_leader_election_enable
-    return Rules(nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable)
+    beside = tuple((key, node.beside) for key, node in nodes.by_id.items() if node.beside is not None)
+    return Rules(nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable, beside)
 
 
 def _creation(topic: Topic) -> tuple[Any, ...]:

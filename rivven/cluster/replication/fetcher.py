@@ -228,6 +228,8 @@ class Fetcher:
             followed.end = await replica.log.writer.append_replica(
                 batches, part.offset, context.clock.now_ms(), part.epochs, internal=internal
             )
+            if not replica.log.config.durable and replica.row is not None and replica.row.only_copy_moves:
+                await replica.log.writer.flush()  # The old copy, which is on its disk, will be deleted.
         except RivvenError as error:
             replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
             self._pause(followed, error.message)

@@ -104,6 +104,8 @@ class Replication:
         return self._metadata.image.nodes.alive
 
     def holds_lease(self, replica: Replica) -> bool:
+        if (row := replica.row) is not None and row.removing and row.only_copy_moves:
+            return False  # The new copy may take over at any moment, and this one is then deleted.
         return replica.node_epoch == self._membership.epoch and self._membership.leased
 
     def progressed(self, replica: Replica) -> None:

@@ -44,6 +44,7 @@ class NodeInfo(BaseModel):
     stranded: int = Field(default=0, description="Copies that cannot leave it, though it is drained.")
     voter: bool | None = None
     rack: str | None = None
+    beside: int | None = Field(default=None, description="For a further process, the first of its machine.")
     newest_level: int = Field(default=1, description="The highest cluster level that its version knows.")
     enrolment: Literal["open", "approve"] = Field(default="open", description="As at its last start.")
     default_factor: int | None = Field(default=None, description="Its default.replication.factor, if set.")
@@ -124,7 +125,7 @@ class _Survey:
         self._info = info
         self._access = access
         self._nodes, self._alive, self._draining = image.nodes.by_id, image.nodes.alive, image.nodes.draining
-        self._hosts = self._alive - self._draining
+        self._machines = image.nodes.machines(self._alive - self._draining)
         self._topics = list(image.topics.values())
         self._copies = image.of(Topics).replica_counts.copy()
         self._leads = Counter[int]()
@@ -141,16 +142,17 @@ class _Survey:
                 if turn.over():
                     await turn.next()
             if few and topic.internal:  # The metadata leader adds those copies by itself.
-                growing = len(self._hosts) >= DEFAULT_COPIES
+                growing = len(self._machines) >= DEFAULT_COPIES
             elif few:
                 self._note(info.few_copies, topic, topic.name)
         members = {member.node_id: member for member in quorum.members} if quorum else {}
         info.nodes = [self._described(node, members.get(key)) for key, node in self._nodes.items()]
         # A stranger that asks for approval must not hold up a rolling restart.
         expected = [node for node in info.nodes if node.version or node.state != "waiting"]
+        machines = sum(node.beside is None for node in expected)
         info.whole = (
             all(node.state == "up" for node in expected)
-            and sum(bool(node.voter) for node in expected) >= (3 if len(expected) >= 3 else 1)
+            and sum(bool(node.voter) for node in expected) >= (3 if machines >= 3 else 1)
             and not (growing or info.offline.count or info.under_replicated.count or info.moving.count)
         )
 
@@ -164,7 +166,8 @@ class _Survey:
         if row.moving:
             self._note(info.moving, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):
-            no_room = not row.moving and len(self._hosts.difference(row.replicas)) < len(leaving)
+            taken = {self._nodes[node].machine for node in without(row.replicas, leaving)}
+            no_room = not row.moving and len(self._machines - taken) < len(leaving)
             if no_room or row.leader == NO_LEADER:
                 self._stranded.update(leaving)
                 self._note(info.stranded, topic, name)
@@ -190,6 +193,7 @@ class _Survey:
             draining=node.draining,
             voter=bool(member and member.voter) if self._info.quorum else None,
             rack=node.rack,
+            beside=node.beside,
             newest_level=node.levels[1],
             enrolment="approve" if node.wants_approval else "open",
             default_factor=node.default_factor,

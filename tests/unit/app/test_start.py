@@ -19,7 +19,7 @@ from rivven.app.process import (
     settle,
     settle_after_growth,
 )
-from rivven.app.serve import _announce, print_failure
+from rivven.app.serve import announce, print_failure
 from rivven.app.storage import open_files
 from rivven.core.failures import ExitCode, StartFailed, address_failure
 
@@ -47,10 +47,10 @@ def test_a_refusal_is_one_line_and_a_hint(capsys: pytest.CaptureFixture[str]) ->
 
 def test_the_ready_file_is_whole_or_absent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     facts: dict[str, object] = {"event": "ready", "listeners": {"main": "127.0.0.1:1"}}
-    _announce(facts, tmp_path / "ready.json")
+    announce(facts, tmp_path / "ready.json")
     assert [path.name for path in tmp_path.iterdir()] == ["ready.json"]
     assert json.loads((tmp_path / "ready.json").read_text()) == facts
-    _announce(facts, None)
+    announce(facts, None)
     assert json.loads(capsys.readouterr().out) == facts
 
 

@@ -1,0 +1,1 @@
+"""Several broker processes on one machine, as nodes of one cluster (ADR 0022)."""

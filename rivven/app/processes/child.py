@@ -1,0 +1,136 @@
+"""One process under a supervisor. Its standard input is a socket on which both send lines of JSON.
+
+The supervisor sends the configuration, and later the questions "health" and "metrics". The process sends
+pairs of a name and a value: the answers, "ready", and "members" if it is the first of its machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from rivven.app.broker import Broker
+from rivven.app.processes.layout import has_partitions, stored_ids
+from rivven.app.processes.role import Role, node_ids
+from rivven.app.serve import run_broker
+from rivven.audit.events import AuditEvent
+from rivven.cluster.metadata.placement import RemoveNode
+from rivven.cluster.metadata.topics import Topics
+from rivven.config.load import validate
+from rivven.config.models import Config
+from rivven.core.failures import ExitCode
+from rivven.errors import RivvenError
+from rivven.http.exposition import Exposition
+from rivven.telemetry import configure_logging
+
+_log = logging.getLogger("rivven.processes")
+
+LOOK_SECONDS = 0.5
+LOOKS_PER_LINE = 20
+_PR_SET_PDEATHSIG = 1
+
+
+class SupervisedBroker(Broker):
+    """A broker that answers to its supervisor."""
+
+    def __init__(self, config: Config, config_path: Path | None, role: Role, link: socket.socket) -> None:
+        super().__init__(config, config_path=config_path)
+        self.role = role
+        self._link = link
+
+    async def start(self) -> None:
+        reader, self._writer = await asyncio.open_connection(sock=self._link)
+        self._tasks.spawn(self._answer(reader), "questions of the supervisor")
+        await super().start()
+        if self.role.beside is None and await self._remove_emptied():
+            self._tasks.spawn(self._await_surplus(), "remove surplus processes")
+
+    def announce(self, facts: dict[str, object]) -> None:
+        self._send("ready", facts)
+
+    def _send(self, name: str, value: object) -> None:
+        self._writer.write(json.dumps([name, value]).encode() + b"\n")
+
+    async def _answer(self, reader: asyncio.StreamReader) -> None:
+        exposition = Exposition(self._metrics)
+        with suppress(OSError):
+            async for line in reader:
+                if json.loads(line) == "metrics":
+                    self._send("metrics", exposition.plain())
+                else:
+                    self._send("health", self.health() | {"ready": self.ready()})
+        os._exit(ExitCode.FORCED)  # The supervisor was killed.
+
+    def _members(self) -> list[int]:
+        """The further processes in the metadata. One that has not registered yet names no machine."""
+        assert self._metadata is not None
+        stored = stored_ids(self._config)
+        return [
+            node_id
+            for node_id, node in self._metadata.image.nodes.by_id.items()
+            if node.beside == self._config.node.id or (not node.software and node_id in stored)
+        ]
+
+    async def _remove_emptied(self) -> dict[int, int]:
+        """Remove surplus processes that have deleted their copies. Returns how many the others have."""
+        assert self._metadata is not None
+        wanted, left = node_ids(self._config.node.id, self.role.wanted), {}
+        for node_id in set(self._members()).difference(wanted):
+            left[node_id] = self._metadata.image.of(Topics).replica_counts[node_id]
+            if not left[node_id] and not has_partitions(self._config, node_id):
+                with suppress(RivvenError):
+                    await self._metadata.submit(RemoveNode(node_id))
+                    del left[node_id]
+                    resource = f"node:{node_id}"
+                    self._auditing.trail.event(
+                        AuditEvent("cluster_change", "remove", resource, principal=f"node:{wanted[0]}")
+                    )
+        self._send("members", self._members())
+        return left
+
+    async def _await_surplus(self) -> None:
+        looks = 0
+        while left := await self._remove_emptied():
+            for node_id, copies in left.items() if looks % LOOKS_PER_LINE == 0 else ():
+                work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
+                _log.info("node %d runs until it has %s", node_id, work)
+            looks += 1
+            await asyncio.sleep(LOOK_SECONDS)
+
+
+def main() -> int:
+    gc.disable()  # The server turns it on again once it has started.
+    if sys.platform == "linux":  # Unlike the end of the socket, this also ends a process that hangs.
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    link = socket.socket(fileno=os.dup(0))
+    with link.makefile("rb") as lines:
+        if not (line := lines.readline()):
+            return ExitCode.FORCED
+    order: dict[str, Any] = json.loads(line)
+    sys.argv[0] = order["command"]  # Hints name the command that the user has typed.
+    config = validate(order["settings"], "the supervisor", dev=order["dev"])
+    path = Path(order["path"]) if order["path"] else None
+    handler = configure_logging(config.logging.format, config.logging.level)
+    handler.share_stream(node_id=config.node.id)
+    try:
+        return run_broker(
+            config,
+            lambda: SupervisedBroker(config, path, Role(**order["role"]), link),
+            SupervisedBroker.announce,
+        )
+    finally:
+        handler.close()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

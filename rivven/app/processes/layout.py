@@ -1,0 +1,170 @@
+"""Derives the configuration of each process from the machine's: its id, ports, directories and keys."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from rivven.app.processes.role import node_ids, position
+from rivven.app.storage import QUORUM_JOURNAL
+from rivven.config.cluster import SECRET_VARIABLE
+from rivven.config.load import ConfigError, validate
+from rivven.config.models import Config
+from rivven.config.processes import PROCESSES_MAX, PROCESSES_NAME
+from rivven.config.values import Address, parse_address
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.log.directory import PARTITIONS_NAME
+from rivven.log.files import OsFiles
+from rivven.peers.secret import new_secret
+
+PEER_PORT = 9393
+DEV_PORT_STEP = 10
+
+
+def settings_of(config: Config) -> dict[str, Any]:
+    """The configuration as a file would hold it. Secrets stay references."""
+    return config.model_dump(mode="json", by_alias=True, exclude_unset=True, exclude={"processes"})
+
+
+def use_new_secret() -> None:
+    """The processes of a machine that is alone start together, so their secret need not be on a disk."""
+    os.environ[SECRET_VARIABLE] = new_secret()
+
+
+def as_only_process(config: Config) -> Config:
+    """A directory that has had several processes remains a cluster, of one node."""
+    had_several = all((config.data_dir / name).exists() for name in (PROCESSES_NAME, QUORUM_JOURNAL))
+    if config.cluster is not None or not had_several:
+        return config
+    use_new_secret()
+    settings = settings_of(config) | {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}
+    return validate(settings, "processes", dev=config.dev)
+
+
+def addresses_of(config: Config) -> Iterator[tuple[str, str]]:
+    """The name and the address of everything that a broker listens on."""
+    yield from ((listener.name, listener.bind) for listener in config.listeners)
+    if config.admin is not None and config.admin.enabled:
+        yield "admin", config.admin.bind
+    if config.cluster is not None:
+        yield "cluster", config.cluster.listener.bind
+
+
+def _below(place: Path, node_id: int) -> Path:
+    return place / PROCESSES_NAME / str(node_id)
+
+
+def _refused(reason: str, hint: str = "see docs/processes.md") -> StartFailed:
+    return StartFailed(reason, hint, ExitCode.CONFIG)
+
+
+def stored_ids(config: Config) -> list[int]:
+    """The further processes that have a directory."""
+    ids = node_ids(config.node.id, PROCESSES_MAX)[1:]
+    return [node_id for node_id in ids if os.path.lexists(_below(config.data_dir, node_id))]
+
+
+def has_partitions(config: Config, node_id: int) -> bool:
+    return any(_below(config.data_dir, node_id).glob(f"{PARTITIONS_NAME}/*"))
+
+
+def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
+    """Rename what a removed process has left, so that its id can be used again. Raises OSError.
+
+    Its data directory goes last, because that makes the next start finish the work after a crash.
+    """
+    encryption, data = config.storage.encryption, _below(config.data_dir, node_id)
+    if has_partitions(config, node_id):
+        raise OSError(f"{data} has partitions, but node {node_id} is no member of the cluster")
+    files = (encryption.file.path, config.audit.file_path(config.data_dir))
+    places = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
+    kept = []
+    for path in (_below(place, node_id) for place in (*places, config.data_dir)):
+        if os.path.lexists(path):
+            kept.append(str(path.rename(path.with_name(f"{node_id}.removed-{now_ms}"))))
+            OsFiles().sync_directory(str(path.parent))
+    return kept
+
+
+def wanted_configs(config: Config) -> list[Config]:
+    """The configurations of the processes that should serve. Raises StartFailed."""
+    configs = [config_of(config, each) for each in node_ids(config.node.id, config.processes.count or 1)]
+    users = {parse_address(config.metrics.bind): "metrics"} if config.metrics.enabled else {}
+    for own in configs:
+        for name, bind in addresses_of(own):
+            address, user = parse_address(bind), f"{name} of node {own.node.id}"
+            if address.port and users.setdefault(address, user) != user:
+                raise _refused(f"processes.port_step: {users[address]} and {user} would share {bind}")
+    return configs
+
+
+def config_of(config: Config, node_id: int) -> Config:
+    """The configuration of one process. Raises StartFailed."""
+    first = node_id == config.node.id
+    settings = settings_of(config) | {"metrics": {"enabled": False}}
+    if config.cluster is None:
+        clients = config.listeners[0].address.port
+        port = config.processes.peer_port or ((clients and clients + 1) if config.dev else PEER_PORT)
+        settings["cluster"] = {"listener": {"bind": f"127.0.0.1:{port}"}}
+    elif config.processes.peer_port is not None:
+        raise _refused("processes.peer_port: has no effect beside cluster.listener", "remove it")
+    peers = settings["cluster"]["listener"]
+    host, port = parse_address(peers.get("advertised") or peers["bind"])
+    if not (port := port or parse_address(peers["bind"]).port):
+        raise _refused("processes: they cannot find each other on port 0", "name a port")
+    if not first:
+        settings["node"] = {"id": node_id, "rack": config.node.rack}
+        settings["cluster"]["join"] = [str(Address(host, port))]
+        _shift_ports(config, settings, position(config.node.id, node_id))
+        _give_own_files(config, settings, node_id)
+        _give_own_keys(config, settings, node_id)
+    try:
+        return validate(settings, f"the process with node id {node_id}", dev=config.dev and first)
+    except ConfigError as error:
+        raise _refused(str(error.problems[0])) from None
+
+
+def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
+    step = config.processes.port_step or (DEV_PORT_STEP if config.dev else 0)
+    if not step:
+        raise _refused(
+            "processes.port_step: is needed, because clients connect to each process at ports of its own",
+            "with `processes: {port_step: 10}`, port 9093 is 9103 for the second process, and so on",
+        )
+    places = [*settings["listeners"], settings["cluster"]["listener"]]
+    if config.admin is not None:
+        settings["admin"]["bind"] = config.admin.bind
+        places.append(settings["admin"])
+    for place in places:
+        for key in filter(place.get, ("bind", "advertised")):
+            host, port = parse_address(place[key])
+            place[key] = str(Address(host, port and port + steps * step))
+
+
+def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> None:
+    settings["data_dir"] = str(_below(config.data_dir, node_id))
+    audit = settings.get("audit", {})
+    keyring = settings.get("storage", {}).get("encryption", {}).get("file", {})
+    for place in (audit, *audit.get("output", ()), keyring):
+        for key in filter(place.get, ("path", "log_path")):
+            path = Path(place[key])
+            place[key] = str(_below(path.parent, node_id) / path.name)
+
+
+def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
+    """Two nodes must not share a KEK, because one would destroy it for the other."""
+    encryption, keys = config.storage.encryption, config.processes.keys
+    own = settings.setdefault("storage", {}).setdefault("encryption", {})
+    own["key_directory"] = str(_below(encryption.key_directory_of(config.data_dir), node_id))
+    source, number = encryption.key_source, position(config.node.id, node_id)
+    if source in ("kms", "vault"):
+        field, first = ("key_id", encryption.kms.key_id) if source == "kms" else ("key", encryption.vault.key)
+        if number > len(keys) or keys[number - 1] in (first, *keys[: number - 1]):
+            raise _refused(f"processes.keys: node {node_id} needs a key of its own at the provider")
+        own[source][field] = keys[number - 1]
+    elif source != "file":
+        raise _refused(f"processes: several cannot share the key provider {source}")
+    elif keys:
+        raise _refused("processes.keys: means nothing for key_source file", "remove it")

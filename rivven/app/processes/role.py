@@ -1,0 +1,63 @@
+"""What a node knows about the other processes of its machine, and the starts that this forbids."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.errors import RivvenError
+
+ID_STEP = 1000
+
+
+def node_ids(first: int, count: int) -> range:
+    return range(first, first + count * ID_STEP, ID_STEP)
+
+
+def position(first: int, node_id: int) -> int:
+    """0 for the first process of a machine."""
+    return (node_id - first) // ID_STEP
+
+
+class Role(NamedTuple):
+    """The default is that of an ordinary node."""
+
+    alone: bool = False
+    """The operator has written no section `cluster`, so there is no other machine."""
+    wanted: int = 0
+    """How many processes should remain, or 0 without a supervisor."""
+    beside: int | None = None
+    surplus: bool = False
+
+    def check_alone(self, nodes: Nodes) -> None:
+        """Raises StartFailed."""
+        if self.alone and len({node.machine for node in nodes.by_id.values() if node.software}) > 1:
+            raise StartFailed(
+                "this data directory belongs to a cluster of several machines",
+                "start it with its section `cluster`",
+                ExitCode.CLUSTER,
+            )
+
+    def check_further(self, nodes: Nodes, own: int) -> None:
+        """Compare the further processes that should run with those in the metadata. Raises StartFailed."""
+        if not self.wanted and (further := [node.node_id for node in nodes.further(own)]):
+            raise StartFailed(
+                f"nodes {further} are processes of this machine, and their directories are missing",
+                f"restore them, or start with --processes {position(own, further[-1]) + 1} and replace them",
+                ExitCode.DATA_DIRECTORY,
+            )
+        if self.wanted < 2 or self.beside is not None:
+            return
+        try:
+            nodes.check_processes()
+        except RivvenError as error:
+            hint = "start with one process, upgrade all nodes, and run: rivven cluster upgrade"
+            raise StartFailed(str(error), hint, ExitCode.CLUSTER) from None
+        for node_id in node_ids(own, self.wanted):
+            if (node := nodes.by_id.get(node_id)) and node.software and node.machine != own:
+                raise StartFailed(
+                    f"a process needs the node id {node_id}, which another machine has",
+                    f"start fewer processes; machines with ids below {ID_STEP} never collide",
+                    ExitCode.CLUSTER,
+                )

@@ -1,0 +1,101 @@
+"""The supervisor's end of one process: it starts the program in `child`, and talks to it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from rivven.app.processes.layout import settings_of
+from rivven.app.processes.role import Role
+from rivven.config.models import Config
+
+ANSWER_SECONDS = 3.0
+_LINE_BYTES = 1 << 28
+
+
+class Process:
+    """It can be run many times, always with the same configuration. `changed` follows each of its reports."""
+
+    def __init__(self, config: Config, path: Path | None, role: Role, changed: Callable[[], None]) -> None:
+        self.node_id = config.node.id
+        self.role = role
+        self.facts: dict[str, Any] = {}
+        """Its ready line, while it serves."""
+        self.members: list[int] = []
+        self.restarts = 0
+        self.ending = asyncio.Event()
+        self._changed = changed
+        self._order = {
+            "settings": settings_of(config),
+            "dev": config.dev,
+            "path": path and str(path),
+            "role": role._asdict(),
+            "command": sys.argv[0],
+        }
+        self._process: asyncio.subprocess.Process | None = None
+        self._asked: dict[str, asyncio.Future[Any]] = {}
+
+    async def run(self) -> int:
+        """Return its exit code, or minus the signal that ended it. Raises OSError if it cannot be started."""
+        ours, theirs = socket.socketpair()
+        reader, self._writer = await asyncio.open_connection(sock=ours, limit=_LINE_BYTES)
+        with closing(self._writer):
+            with theirs:
+                # The last argument is for people who read `ps`. Ctrl-C must reach only the supervisor.
+                self._process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, "-P", "-m", "rivven.app.processes.child", f"node-{self.node_id}"),
+                    stdin=theirs.fileno(),
+                    env={name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"},
+                    start_new_session=True,
+                )
+            if self.ending.is_set():
+                self.end()
+            self._send(self._order)
+            with suppress(OSError, asyncio.IncompleteReadError):
+                while True:
+                    self._received(*json.loads(await reader.readuntil()))
+            self.facts = {}
+            for question in list(self._asked):
+                self._received(question, None)
+            return await self._process.wait()
+
+    def _send(self, value: object) -> None:
+        self._writer.write(json.dumps(value).encode() + b"\n")
+
+    def _received(self, name: str, value: Any) -> None:
+        if name in self._asked:
+            self._asked.pop(name).set_result(value)
+            return
+        if name == "ready":
+            self.facts = value
+        elif name == "members":
+            self.members = value
+        self._changed()
+
+    async def ask(self, question: str) -> Any:
+        """None if it does not answer. A process that hangs is asked only once."""
+        if not self.facts:
+            return None
+        if question not in self._asked:
+            self._asked[question] = asyncio.get_running_loop().create_future()
+            self._send(question)
+        done, _ = await asyncio.wait([self._asked[question]], timeout=ANSWER_SECONDS)
+        return done.pop().result() if done else None
+
+    def send_signal(self, number: int) -> None:
+        # The method of asyncio could reap the process, and its exit code would be lost.
+        if self._process is not None and self._process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.kill(self._process.pid, number)
+
+    def end(self) -> None:
+        self.ending.set()
+        self.send_signal(signal.SIGTERM)

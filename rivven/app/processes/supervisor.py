@@ -1,0 +1,248 @@
+"""Runs the processes of a machine as one service: it starts, restarts and stops them, and passes on signals.
+
+The first process starts first, and says which others the metadata knows. Those run too, even if fewer are
+wanted, until the first has removed them. So the supervisor stores nothing, and may be killed at any moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from rivven.app import serve
+from rivven.app.broker import Broker
+from rivven.app.engine import require_engine
+from rivven.app.processes import layout
+from rivven.app.processes.metrics import MachineMetrics
+from rivven.app.processes.role import Role, node_ids, position
+from rivven.app.processes.running import Process
+from rivven.app.systemd import notify
+from rivven.clock import SystemClock
+from rivven.config.models import Config
+from rivven.config.processes import PROCESSES_NAME
+from rivven.core.failures import ExitCode, StartFailed, address_failure
+from rivven.core.tasks import Tasks
+from rivven.log.files import OsFiles
+from rivven.log.identity import DirectoryRefused, lock_directory
+from rivven.server.listener import bind_sockets
+from rivven_keys.key_file import make_directory
+from rivven_keys.provider import KeyProviderError
+
+_log = logging.getLogger("rivven.processes")
+
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.25, 30.0
+STEADY_SECONDS = 60.0
+"""A process that has run for this long gets the shortest pause again."""
+HEAD_START_SECONDS = 4.0
+"""At a stop the further processes go first, because they may need the first one's vote to sign off."""
+
+_MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, ExitCode.KEYS)
+
+
+def run(config: Config, *, config_path: Path | None, ready_file: Path | None) -> int:
+    """Serve until a signal, and return the exit code."""
+    stored, count = layout.stored_ids(config), config.processes.count
+    if not stored and count in (None, 1):
+        return _run_only_process(config, config_path, ready_file)
+    try:
+        if count is None:
+            count = position(config.node.id, stored[-1]) + 1
+            raise StartFailed(
+                f"{config.data_dir} holds the partitions of {count} processes",
+                f"give --processes {count}; --processes 1 moves all partitions to the first",
+                ExitCode.DATA_DIRECTORY,
+            )
+        require_engine()
+        return asyncio.run(Supervisor(config, config_path, ready_file).run())
+    except StartFailed as failure:
+        serve.print_failure(failure)
+        return failure.exit_code
+    finally:
+        serve.drop_unwritable_output()
+
+
+def _run_only_process(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
+    own = layout.as_only_process(config)
+
+    def make() -> Broker:
+        broker = Broker(own, config_path=config_path)
+        broker.role = Role(alone=config.cluster is None)
+        return broker
+
+    return serve.run_broker(own, make, lambda _, facts: serve.announce(facts, ready_file))
+
+
+class Supervisor:
+    """Runs once."""
+
+    def __init__(self, config: Config, config_path: Path | None, ready_file: Path | None) -> None:
+        self._config = config
+        self._config_path = config_path
+        self._ready_file = ready_file
+        self._wanted = node_ids(config.node.id, config.processes.count or 1)
+        self._clock = SystemClock()
+        self._tasks = Tasks()
+        self._kept: dict[Process, asyncio.Task[None]] = {}
+        self._stop = asyncio.Event()
+        self._failure: StartFailed | None = None
+        self._code = 0
+        self._all_launched = False
+        self._announced: list[dict[str, object]] = []
+        self._metrics = MachineMetrics(config.metrics.bind, self._active, self._serving)
+        self._metrics_address = ""
+
+    def _active(self) -> list[Process]:
+        return [process for process in self._kept if not process.ending.is_set()]
+
+    def _serving(self) -> bool:
+        return bool(self._announced) and not self._stop.is_set()
+
+    async def run(self) -> int:
+        """Raises StartFailed."""
+        serve.install_signals(self._stop, self._hang_up)
+        self._try_addresses()
+        try:
+            lock = lock_directory(OsFiles(), str(self._config.data_dir / PROCESSES_NAME))
+        except DirectoryRefused as error:
+            raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+        if self._config.cluster is None:
+            layout.use_new_secret()
+        self._launch(self._wanted[0])
+        if self._metrics_address:
+            await self._metrics.start()
+        await self._stop.wait()
+        notify(os.environ, "STOPPING=1", "STATUS=finishing what is in flight")
+        await self._end_all()
+        await self._metrics.stop()
+        lock.release()
+        if self._failure is not None:
+            raise self._failure
+        return self._code if self._code >= 0 else ExitCode.UNFINISHED
+
+    def _try_addresses(self) -> None:
+        """A port in use is reported before the first process changes the data directory."""
+        configs = layout.wanted_configs(self._config)
+        name, bind = "metrics", self._config.metrics.bind
+        try:
+            with ExitStack() as held:
+                if self._config.metrics.enabled:
+                    self._metrics_address = str(self._metrics.bind())
+                for config in configs:
+                    for listener, bind in layout.addresses_of(config):
+                        name = f"{listener} of node {config.node.id}"
+                        for sock in bind_sockets(bind):
+                            held.enter_context(sock)
+        except OSError as error:
+            raise address_failure(name, bind, error) from None
+
+    def _launch(self, node_id: int) -> None:
+        machine, first = self._config, self._wanted[0]
+        beside = None if node_id == first else first
+        role = Role(machine.cluster is None, len(self._wanted), beside, node_id not in self._wanted)
+        config = layout.config_of(machine, node_id)
+        if beside is not None and config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
+            make_directory(OsFiles(), str(trail.parent))
+        process = Process(config, self._config_path, role, self._changed)
+        self._kept[process] = self._tasks.spawn(self._keep(process), f"node {node_id}")
+
+    def _changed(self) -> None:
+        if self._stop.is_set():
+            return
+        try:
+            self._follow_first()
+            self._announce()
+        except StartFailed as failure:
+            self._failure = failure
+        except (OSError, KeyProviderError) as error:
+            self._failure = StartFailed(str(error), "mend that, or move it away", ExitCode.DATA_DIRECTORY)
+        if self._failure is not None:
+            self._stop.set()
+
+    def _follow_first(self) -> None:
+        first, *further = self._active()
+        if first.facts and not self._all_launched:
+            self._all_launched = True
+            for node_id in set(layout.stored_ids(self._config)).difference(first.members):
+                self._set_aside(node_id)
+            for node_id in sorted({*self._wanted[1:], *first.members}):
+                self._launch(node_id)
+        for process in further:
+            if process.role.surplus and process.node_id not in first.members:
+                process.end()
+
+    def _announce(self) -> None:
+        facts = [process.facts for process in self._active()]
+        if not all(facts) or facts == self._announced:
+            return
+        each = [{key: own[key] for key in ("pid", "node_id", "listeners", "admin", "peers")} for own in facts]
+        line = facts[0] | {"pid": os.getpid(), "metrics": self._metrics_address, "processes": each}
+        if not self._announced:
+            serve.announce(line, self._ready_file)
+        elif self._ready_file is not None:
+            with suppress(OSError):  # A full disk must not end the others.
+                serve.announce(line, self._ready_file)
+        self._announced = facts
+        notify(os.environ, "READY=1", "STATUS=serving")
+
+    def _set_aside(self, node_id: int) -> None:
+        kept = layout.set_aside(self._config, node_id, self._clock.now_ms())
+        _log.info("node %d is removed; what it has left is in %s", node_id, ", ".join(kept) or "no directory")
+
+    async def _keep(self, process: Process) -> None:
+        pause, node_id = FIRST_PAUSE_SECONDS, process.node_id
+        while not process.ending.is_set() and not self._stop.is_set():
+            began = self._clock.monotonic()
+            try:
+                code = await process.run()
+            except OSError as error:
+                _log.error("node %d cannot be started: %s", node_id, error)
+                code = ExitCode.UNEXPECTED
+            if self._stop.is_set() or self._is_fatal(process, code):
+                # SIGTERM ends a process before it has a handler, and so before it has opened anything.
+                removed = process.role.surplus and code == ExitCode.CLUSTER
+                self._code = self._code or (0 if removed or code == -signal.SIGTERM else code)
+                if not self._stop.is_set():
+                    _log.error("node %d has ended with code %d, so all processes end", node_id, code)
+                self._stop.set()
+            elif not process.ending.is_set():
+                pause = FIRST_PAUSE_SECONDS if self._clock.monotonic() - began > STEADY_SECONDS else pause
+                how = f"with code {code:d}" if code >= 0 else f"by signal {-code}"
+                _log.error("node %d has ended %s; it starts again in %g s", node_id, how, pause)
+                notify(os.environ, f"STATUS=node {node_id} has ended {how}")
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause):
+                        await process.ending.wait()
+                pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
+                process.restarts += 1
+        if not self._stop.is_set():
+            try:
+                self._set_aside(node_id)
+            except OSError as error:
+                _log.error("%s", error)
+
+    def _is_fatal(self, process: Process, code: int) -> bool:
+        """A further process with a damaged directory is not, because its repair needs the others."""
+        if process.role.beside is None:
+            return not self._all_launched or code == ExitCode.CLUSTER
+        return not self._announced and code in _MISCONFIGURED
+
+    def _hang_up(self) -> None:
+        for process in self._active():
+            if process.facts:  # One that is starting may have no handler yet.
+                process.send_signal(signal.SIGHUP)
+
+    async def _end_all(self) -> None:
+        first, *further = self._kept
+        for process in further:
+            process.end()
+        if further:
+            await asyncio.wait([self._kept[process] for process in further], timeout=HEAD_START_SECONDS)
+        first.end()
+        await asyncio.wait(self._kept.values(), timeout=2 * self._config.shutdown_timeout_secs + 5)
+        for process in self._kept:
+            process.send_signal(signal.SIGKILL)
+        await self._tasks.wait_all()

@@ -1,0 +1,44 @@
+"""The section `processes`: several broker processes on one machine. Values only."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from rivven.config.storage import Text
+from rivven.config.values import Strict
+
+PROCESSES_MAX = 64  # each is a node, and a cluster has at most 100
+
+PROCESSES_NAME = "processes"
+"""The folder in which each further process has a directory, named by its node id."""
+
+
+class ProcessesConfig(Strict):
+    """How many processes serve, and where the further ones listen."""
+
+    count: int | None = Field(
+        default=None,
+        ge=1,
+        le=PROCESSES_MAX,
+        description="How many processes serve; one by default. A lower number than before moves the "
+        "partitions of the others.",
+    )
+    port_step: int | None = Field(
+        default=None,
+        ge=1,
+        le=65_535,
+        description="Each further process binds and advertises all ports this much higher. Needed for more "
+        "than one process; 10 with --dev.",
+    )
+    peer_port: int | None = Field(
+        default=None,
+        ge=1,
+        le=65_535,
+        description="Without a section cluster: the port on 127.0.0.1 where the first process listens for "
+        "the others. It is 9393, or with --dev the port after that for clients.",
+    )
+    keys: list[Text] = Field(
+        default=[],
+        max_length=PROCESSES_MAX - 1,
+        description="With key_source kms or vault: a key of its own for each further process.",
+    )

@@ -1,0 +1,391 @@
+"""`rivven server --processes N`, with librdkafka as the client."""
+
+import json
+import os
+import random
+import re
+import signal
+import socket
+import ssl
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
+
+from rivven.core.failures import ExitCode
+from tests.cluster.machines import until
+from tests.conformance.test_terminals import program
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.dev import DevBroker
+from tests.shipped.ports import free_ports
+from tests.shipped.transit import ROOT_TOKEN, Key, TransitServer
+
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(sys.platform != "linux", reason="looks at processes in /proc"),
+]
+
+PARTITIONS = 6
+
+
+class Machine:
+    """A broker with ports for three processes, and with a topic whose acknowledged records are counted."""
+
+    def __init__(self, broker, *, alone=True, **section):
+        self.broker, self.port, self.written = broker, free_ports(9), []
+        self.section = {"port_step": 3, **({"peer_port": self.port + 2} if alone else {}), **section}
+        broker.change(
+            listeners=[{"name": "sasl_ssl", "protocol": "sasl_ssl", "bind": f"127.0.0.1:{self.port}"}],
+            admin={"bind": f"127.0.0.1:{self.port + 1}"},
+            processes=self.section,
+        )
+
+    def with_count(self, count):
+        self.broker.change(processes=self.section | {"count": count})
+        return self.broker
+
+    def refusal(self, code, *options):
+        done = execute([RIVVEN, "server", "--config", self.broker.config_path, *options])
+        assert done.returncode == code, done
+        return done.stderr
+
+    def types(self, line):
+        file = self.broker.connection().librdkafka_file(self.broker.directory / "client.properties")
+        where = ["--command-config", file, "--admin-url", self.broker.admin_url()]
+        return json.loads(execute([RIVVEN, *where, *line.split(), "-o", "json"], check=True).stdout)
+
+    def pids(self):
+        ready = json.loads((self.broker.directory / "ready.json").read_text())
+        return {process["node_id"]: process["pid"] for process in ready["processes"]}
+
+    def get(self, path, **headers):
+        with closing(HTTPConnection(*self.broker.metrics_address(), timeout=60)) as connection:
+            connection.request("GET", path, headers=headers)
+            answer = connection.getresponse()
+            return answer.status, answer.read().decode()
+
+    def conf(self, **settings):
+        return self.broker.connection().librdkafka(reconnect_backoff_max_ms=200, **settings)
+
+    def create(self, name="orders", factor=-1, **config):
+        admin = AdminClient(self.conf())
+        admin.create_topics([NewTopic(name, PARTITIONS, factor, config=config)])[name].result(60)
+
+    def rows(self, name="orders"):
+        return list(AdminClient(self.conf()).list_topics(name, 60).topics[name].partitions.values())
+
+    def write(self, producer=None, partitions=range(PARTITIONS)):
+        producer = Producer(self.conf(enable_idempotence=True)) if producer is None else producer
+        errors, values = [], [b"record-%d" % (len(self.written) + n) for n in range(len(partitions))]
+        for index, value in zip(partitions, values, strict=True):
+            producer.produce("orders", value, partition=index, on_delivery=lambda e, _: errors.append(e))
+        producer.flush(120)
+        assert errors == [None] * len(values), self.broker.tail()
+        self.written += values
+
+    @contextmanager
+    def writing(self, **settings):
+        producer, enough = Producer(self.conf(linger_ms=0, **settings)), threading.Event()
+
+        def write():
+            while not enough.wait(0.01):
+                self.write(producer)
+
+        with ThreadPoolExecutor() as threads:
+            writer = threads.submit(write)
+            try:
+                yield
+            finally:
+                enough.set()
+            writer.result()
+
+    def consumer(self):
+        return closing(Consumer(self.conf(group_id="g", enable_auto_commit=False, enable_partition_eof=True)))
+
+    def read(self):
+        values, ended = [], set()
+        with self.consumer() as consumer:
+            consumer.assign([TopicPartition("orders", index, 0) for index in range(PARTITIONS)])
+            while len(ended) < PARTITIONS:
+                if (message := consumer.poll(90)).error():
+                    ended.add(message.partition())
+                else:
+                    values.append(message.value())
+        return sorted(values)
+
+    def check(self):
+        assert self.read() == sorted(self.written)
+
+    def kill(self):
+        pids = self.pids().values()
+        self.broker.kill()
+        until(lambda: not any(map(runs, pids)))
+
+    def wait_for_further(self, *node_ids):
+        folder = self.broker.data / "processes"
+        until(lambda: sorted(map(int, filter(str.isdigit, os.listdir(folder)))) == list(node_ids))
+
+
+def runs(pid):
+    """A process keeps its locks until its last thread has ended."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
+    return "zombie" not in status or "Threads:\t1\n" not in status
+
+
+def test_a_single_node_grows_to_three_processes_and_goes_back(tmp_path):
+    machine = Machine(broker := ShippedBroker(tmp_path))
+    with broker:
+        machine.create()
+        machine.write()
+        with machine.consumer() as consumer:
+            consumer.commit(offsets=[TopicPartition("orders", 0, 1)], asynchronous=False)
+    segments = {path: path.stat().st_ino for path in broker.data.glob("partitions/*/*.log")}
+    with machine.with_count(3):
+        assert segments and segments == {path: path.stat().st_ino for path in segments}
+        with machine.writing(enable_idempotence=True):
+            machine.types("cluster rebalance --yes")
+        assert sorted(row.leader for row in machine.rows()) == [1, 1, 1001, 1001, 2001, 2001]
+        nodes = machine.types("cluster status --wait")["nodes"]
+        assert [(node["voter"], node["beside"]) for node in nodes] == [(True, None), (False, 1), (False, 1)]
+        with pytest.raises(KafkaException, match="number of machines, 1"):
+            machine.create("twice", 2)
+        assert broker.stop() == 0
+    verified = json.loads(execute([RIVVEN, "log", "verify", broker.data, "-o", "json"], check=True).stdout)
+    assert verified["records"] > len(machine.written)
+    machine.with_count(None)
+    assert "give --processes 3" in machine.refusal(ExitCode.DATA_DIRECTORY)
+    with machine.with_count(1), machine.writing(enable_idempotence=True):
+        machine.wait_for_further()
+    [trail] = broker.data.glob("processes/2001.removed-*/audit/audit.log")
+    execute([RIVVEN, "audit", "verify", trail], check=True)
+    with machine.with_count(None):
+        assert "processes" not in broker.ready
+        machine.check()
+        with machine.consumer() as consumer:
+            assert consumer.committed([TopicPartition("orders", 0)], 60)[0].offset == 1
+    assert "Traceback" not in broker.logged()
+
+
+def test_the_processes_are_one_service_and_crash_one_by_one(tmp_path, monkeypatch):
+    machine = Machine(broker := ShippedBroker(tmp_path))
+    broker.program = program(tmp_path, "os.setsid()")  # With a terminal, SIGHUP would stop it.
+    address = f"rivven-test-{os.getpid()}-{machine.port}"
+    monkeypatch.setenv("NOTIFY_SOCKET", f"@{address}")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{address}")
+        systemd.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        systemd.settimeout(60)
+        with machine.with_count(2):
+            text, [(*_, sender)], *_ = systemd.recvmsg(100, 100)
+            assert (text[:7], int.from_bytes(sender[:4], sys.byteorder)) == (b"READY=1", broker.pid)
+            machine.create()
+            broker.signal(signal.SIGHUP)
+            until(lambda: set(re.findall(r"SIGHUP.*node_id=(\d+)", broker.logged())) == {"1", "1001"})
+            for victim, other in ((1001, 1), (1, 1001)):
+                before = machine.pids()
+                os.kill(before[victim], signal.SIGKILL)
+                until(lambda: machine.pids() != before)  # noqa: B023
+                assert machine.pids()[other] == before[other]
+                machine.write()
+            machine.check()
+            until(lambda: machine.get("/readyz")[0] == machine.get("/healthz")[0] == 200)
+            until(lambda: machine.get("/metrics")[1].count("process_cpu_seconds_total{node_id=") == 2)
+            metrics = machine.get("/metrics", Accept="application/openmetrics-text")[1]
+            assert 'rivven_process_restarts_total{node_id="1001"} 1' in metrics
+            assert list(text_string_to_metric_families(metrics))
+            os.kill(machine.pids()[1001], signal.SIGSTOP)
+            assert machine.get("/readyz")[0] == 503
+            machine.kill()
+
+
+def test_a_refused_start_leaves_a_single_node(tmp_path):
+    machine = Machine(broker := ShippedBroker(tmp_path))
+    with socket.create_server(("127.0.0.1", machine.port + 4)):
+        assert "admin of node 1001" in machine.refusal(ExitCode.ADDRESS, "--processes", "2")
+    assert "server init" in machine.refusal(ExitCode.NO_CREDENTIALS, "--processes", "2")
+    broker.change(processes={})
+    assert "processes.port_step" in machine.refusal(ExitCode.CONFIG, "--processes", "2")
+    with broker:
+        assert "peers" not in broker.ready
+
+
+@pytest.mark.slow
+def test_a_development_server_has_transactions_over_its_processes(tmp_path):
+    server = DevBroker(tmp_path, port=free_ports(12))
+    server.server_environment.pop("RIVVEN_LISTENERS__1__BIND", None)
+    (tmp_path / "ipv4.yaml").write_text("listeners: [{name: dev, protocol: sasl_ssl}]")
+    with ExitStack() as stack:
+        stack.push(server).start(["--processes", "2", "--config", "ipv4.yaml"])
+        execute([RIVVEN, "topic", "create", "t", "--partitions", "2"], cwd=tmp_path, check=True)
+        producer = Producer(server.client_settings() | {"transactional.id": "both"})
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        for index in range(2):
+            producer.produce("t", b"kept", partition=index)
+        producer.commit_transaction(60)
+        read = execute([RIVVEN, "consume", "t", "--from-beginning", "--count", "2"], cwd=tmp_path)
+        assert read.stdout.count("kept") == 2
+        server.signal(signal.SIGINT)
+        assert server.wait() == 0
+    execute([RIVVEN, "server", "reset-password", "--user", "admin"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.parametrize(
+    "source", [pytest.param("file", marks=pytest.mark.slow), pytest.param("vault", marks=pytest.mark.nightly)]
+)
+def test_encrypted_partitions_survive_a_crash_on_the_way_back(tmp_path, source):
+    with TransitServer() as vault:
+        vault.keys["second"] = Key()
+        (tmp_path / "token").write_text(ROOT_TOKEN)
+        own = {
+            "file": {"path": str(tmp_path / "ring" / "keyring")},
+            "vault": {"address": vault.url, "auth": {"token": f"file:{tmp_path / 'token'}"}},
+        }
+        extra = {
+            "storage": {"encryption": {"enabled": True, "key_source": source, source: own[source]}},
+            "audit": {"log_path": str(tmp_path / "trails" / "audit.log")},
+        }
+        machine = Machine(ShippedBroker(tmp_path, extra=extra), keys=["second"] * (source == "vault"))
+        with machine.with_count(2) as broker:
+            machine.create(**{"flush.messages": "100000"})
+            machine.types("topic create wide --partitions 100")  # These move in several rounds.
+            machine.write()
+            machine.kill()
+        with machine.with_count(1):
+            until(lambda: {row.leader for row in machine.rows()} == {1})
+            machine.kill()
+        with broker:
+            machine.wait_for_further()
+            machine.check()
+        with machine.with_count(2):
+            with machine.writing(acks=1):
+                machine.types("cluster rebalance --yes --at-once 100")
+            assert {row.leader for row in machine.rows()} == {1, 1001}
+            assert set(machine.read()) == set(machine.written)
+            assert not [path for path in broker.data.rglob("0*.log") if b"record-" in path.read_bytes()]
+            machine.types("keys rotate")
+    assert len(list(tmp_path.glob("trails/processes/1001*/audit.log"))) == 2
+
+
+@pytest.mark.slow
+def test_a_missing_directory_is_never_passed_over(tmp_path):
+    machine = Machine(broker := ShippedBroker(tmp_path))
+    with machine.with_count(2):
+        machine.create()
+        machine.write()
+    place = broker.data / "processes" / "1001"
+    away = place.rename(tmp_path / "away")
+    assert "directories are missing" in machine.refusal(ExitCode.DATA_DIRECTORY, "--processes", "1")
+    with ExitStack() as stack:
+        stack.push(broker).spawn()
+        until(lambda: "node 1001 has ended with code 17; it starts again in 0.5 s" in broker.logged())
+        assert not (tmp_path / "ready.json").exists()
+    place.rename(tmp_path / "empty")
+    away.rename(place)
+    with broker:
+        machine.check()
+
+
+@pytest.mark.slow
+def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
+    cluster = ShippedCluster(tmp_path)
+    first, second = Machine(cluster[1], alone=False), Machine(cluster[2], alone=False)
+    for node, machine in ((1, first), (2, second)):
+        join = [f"127.0.0.1:{first.port + 2}"] * (node - 1)
+        cluster.change(node, listener={"bind": f"127.0.0.1:{machine.port + 2}"}, join=join)
+    cluster.change(3, join=join)
+    with first.with_count(1), second.with_count(2), cluster[3]:
+        nodes = first.types("cluster status --wait")["nodes"]
+        assert [node["id"] for node in nodes if node["voter"]] == [1, 2, 3]
+        cluster.create_topic(PARTITIONS, name="orders")
+        assert {frozenset(row.replicas) for row in first.rows()} == {frozenset({1, n, 3}) for n in (2, 1002)}
+        first.write()
+        with first.writing(enable_idempotence=True):
+            second.kill()
+            until(lambda: all(sorted(row.isrs) == [1, 3] for row in first.rows()))
+            second.with_count(1).start()
+            second.wait_for_further()
+        until(lambda: all(sorted(row.isrs) == sorted(row.replicas) == [1, 2, 3] for row in first.rows()))
+        first.check()
+    cluster[2].change(cluster=None)
+    assert "several machines" in second.refusal(ExitCode.CLUSTER)
+
+
+@pytest.mark.nightly
+def test_kills_at_any_moment_of_growing_and_shrinking_lose_nothing(tmp_path):
+    machine = Machine(broker := ShippedBroker(tmp_path, extra={"storage": {"encryption": {"enabled": True}}}))
+
+    def interrupt(count):
+        with ExitStack() as stack:
+            stack.push(machine.with_count(count)).spawn()
+            time.sleep(random.uniform(0.5, 3))
+            assert broker.running, broker.tail()
+            children = Path(f"/proc/{broker.pid}/task/{broker.pid}/children").read_text().split()
+            broker.kill()
+            until(lambda: not any(map(runs, children)))
+
+    with broker:
+        machine.create()
+    for _ in range(4):
+        interrupt(3)
+        with broker:
+            machine.types("cluster status --wait")
+            machine.types("cluster rebalance --yes")
+            machine.write()
+            assert {row.leader for row in machine.rows()} == {1, 1001, 2001}
+        for count in (2, 1, 1):
+            interrupt(count)
+    with broker:
+        machine.wait_for_further()
+        machine.check()
+
+
+@pytest.mark.nightly
+def test_a_cluster_of_an_earlier_level_must_be_upgraded_first(tmp_path):
+    cluster = ShippedCluster(tmp_path, 1)
+    machine = Machine(cluster[1], alone=False)
+    cluster.change(1, listener={"bind": f"127.0.0.1:{machine.port + 2}"})
+    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 2)\n")
+    with cluster[1]:
+        cluster[1].program = RIVVEN
+    assert "rivven cluster upgrade" in machine.refusal(ExitCode.CLUSTER, "--processes", "2")
+    with cluster[1]:
+        machine.types("cluster upgrade --yes")
+    with machine.with_count(2):
+        assert list(machine.pids()) == [1, 1001]
+
+
+@pytest.mark.nightly
+def test_a_machine_that_was_alone_founds_a_cluster_and_its_tokens_stay_valid(tmp_path):
+    cluster = ShippedCluster(tmp_path, 2)
+    machine = Machine(cluster[1])
+    cluster[1].change(cluster=None)
+    with machine.with_count(2):
+        machine.create()
+        machine.write()
+        token = machine.types("auth token create --name kept")["token"]
+    peers = f"127.0.0.1:{machine.section.pop('peer_port')}"
+    cluster.change(1, listener={"bind": peers})
+    cluster.change(2, join=[peers])
+    with machine.with_count(3), cluster[2]:
+        trust = ssl.create_default_context(cafile=cluster[1].pki.ca)
+        with closing(HTTPSConnection("127.0.0.1", machine.port + 7, context=trust)) as third:
+            third.request("GET", "/v1/whoami", headers={"Authorization": f"Bearer {token}"})
+            assert third.getresponse().status == 200
+        machine.types("cluster drain 1")
+        assert {row.leader for row in machine.rows()} == {2}
+        machine.check()

@@ -1,0 +1,62 @@
+"""The configuration that each process of a machine gets."""
+
+import json
+
+import pytest
+
+from rivven.app.processes.layout import set_aside, settings_of, wanted_configs
+from rivven.app.start_check import start_problems
+from rivven.config.load import load, validate
+from tests.architecture.source import ROOT
+
+LISTENER = {"name": "a", "protocol": "plaintext", "bind": "127.0.0.1:9093", "advertised": "[::1]:19093"}
+KMS = {"encryption": {"key_source": "kms", "kms": {"key_id": "alias/one"}}}
+
+
+def machine(processes=(), **more):
+    section = {"count": 3, "port_step": 10, **dict(processes)}
+    return validate({"insecure": True, "listeners": [LISTENER], "processes": section, **more}, "test")
+
+
+@pytest.mark.parametrize("name", ["development", "production", "rivven"])
+def test_a_configuration_reaches_a_process_unchanged(name):
+    config = load(ROOT / "config" / f"{name}.yaml", {})
+    passed = validate(json.loads(json.dumps(settings_of(config))), "test")
+    assert (passed, passed.broker_explicit) == (config, config.broker_explicit)
+
+
+def test_a_further_process_has_its_own_ports_files_and_key():
+    audit = {"output": [{"type": "file", "path": "trail/a.log"}]}
+    config = machine(
+        {"keys": ["two", "three"]}, admin={}, node={"id": 7, "rack": "r"}, storage=KMS, audit=audit
+    )
+    own = wanted_configs(config)[2]
+    assert (own.node.id, own.node.rack, own.storage.encryption.kms.key_id) == (2007, "r", "three")
+    assert (own.listeners[0].advertised, own.admin.bind) == ("[::1]:19113", "127.0.0.1:9114")
+    assert (own.cluster.listener.bind, own.cluster.join) == ("127.0.0.1:9413", ["127.0.0.1:9393"])
+    assert str(own.audit.file_path(own.data_dir)) == "trail/processes/2007/a.log"
+    assert str(own.storage.encryption.key_directory) == "data-keys/processes/2007"
+
+
+@pytest.mark.parametrize(
+    ("processes", "more", "words"),
+    [
+        ({"port_step": 1}, {"admin": {}}, "admin of node 1 and a of node 1001 would share"),
+        ({"port_step": 60_000}, {}, "is not a port"),
+        ({"keys": ["two"]}, {"storage": KMS}, "node 2001 needs a key"),
+        ({"keys": ["alias/one", "b"]}, {"storage": KMS}, "node 1001 needs a key"),
+        ({"keys": ["two"]}, {}, "means nothing"),
+        ({}, {"storage": {"encryption": {"key_source": "other"}}}, "cannot share"),
+        ({}, {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}, "port 0"),
+        ({"peer_port": 1}, {"cluster": {"listener": {"bind": "127.0.0.1:2"}}}, "has no effect"),
+    ],
+)
+def test_config_check_finds_what_a_start_would_refuse(processes, more, words):
+    assert any(words in problem.reason for problem in start_problems(machine(processes, **more)))
+
+
+def test_a_directory_with_partitions_is_never_set_aside(tmp_path):
+    (partition := tmp_path / "processes/1001/partitions/some-0").mkdir(parents=True)
+    with pytest.raises(OSError, match="has partitions"):
+        set_aside(machine(data_dir=str(tmp_path)), 1001, 5)
+    assert partition.exists()
