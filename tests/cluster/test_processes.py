@@ -21,7 +21,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from rivven.core.failures import ExitCode
+from rivven.protocol import messages as m
 from tests.cluster.machines import until
+from tests.cluster.served import reassigned
+from tests.conformance.client import Client
 from tests.conformance.test_terminals import program
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -352,6 +355,34 @@ def test_kills_at_any_moment_of_growing_and_shrinking_lose_nothing(tmp_path):
     with broker:
         machine.wait_for_further()
         machine.check()
+
+
+@pytest.mark.nightly
+def test_a_required_audit_topic_on_a_further_process_holds_up_neither_stop_nor_start(tmp_path):
+    audit = {"output": [{"type": "file"}, {"type": "topic", "required": True}]}
+    extra = {"audit": audit, "storage": {"encryption": {"enabled": True}}}
+    machine = Machine(broker := ShippedBroker(tmp_path, extra=extra))
+    with machine.with_count(2), Client(broker.connection()) as client:
+        machine.create()
+        machine.write()
+        asked = m.AlterPartitionReassignmentsRequest
+        target = asked.ReassignablePartition(partition_index=0, replicas=[1001])
+        assert reassigned(client, asked.ReassignableTopic(name="__rivven_audit", partitions=[target]))
+        until(lambda: machine.rows("__rivven_audit")[0].leader == 1001)
+        for pid in (broker.pid, *machine.pids().values()):  # systemd signals all at once.
+            os.kill(pid, signal.SIGTERM)
+        assert broker.wait(90) == 0
+    broker.change(broker={"log.retention.ms": 86_400_000})
+    with broker:
+        machine.create("later")
+        assert broker.stop() == 0
+    with machine.with_count(1):
+        machine.wait_for_further()
+        machine.check()
+        shredded = json.dumps(
+            machine.types(f"keys shred --topic orders --yes --certificate {tmp_path}/proof")
+        )
+        assert re.search(r'"not_covered": \[[^]]*1001', shredded), shredded
 
 
 @pytest.mark.nightly

@@ -230,14 +230,15 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     old = nodes.known(node.node_id)
     if (old.member, old.fingerprint) != (node.member, node.fingerprint):
         raise RivvenError(f"node {node.node_id} was replaced", ErrorCode.DUPLICATE_BROKER_REGISTRATION)
-    nodes.check_levels(node.node_id, node.levels)
-    nodes.check_encryption(node.node_id, node.encrypts)
-    others = (nodes.by_id[other] for other in sorted(nodes.alive - {node.node_id}))
-    _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
     if old.software and old.beside != node.beside:
         raise RivvenError(
             f"node {node.node_id} belongs to another machine", ErrorCode.DUPLICATE_BROKER_REGISTRATION
         )
+    nodes.check_levels(node.node_id, node.levels)
+    nodes.check_encryption(node.node_id, node.encrypts)
+    # The processes of a machine share their file, and may still count as alive from before it was changed.
+    others = (other for other in nodes.by_id.values() if other.alive and other.machine != node.machine)
+    _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
     draining = node.surplus or (old.draining and not old.surplus)
     if node.beside is not None:
         nodes.check_processes()

@@ -128,6 +128,12 @@ def test_processes_need_the_level_and_keep_their_machine():
         machines(2).register(11, beside=2)
 
 
+def test_a_machine_may_come_back_from_a_crash_with_other_topic_defaults():
+    assert machines(1).register(1, defaults={"retention.ms": "5"})
+    with pytest.raises(RivvenError, match="on node 2"):
+        machines(2).register(1, defaults={"retention.ms": "5"})
+
+
 def test_no_history_counts_a_machine_twice():
     for seed in range(60):
         chance, cluster = random.Random(seed), machines(3)
