@@ -43,7 +43,7 @@ class Holders:
     def watch(self, event: Any, topics: Topics, nodes: Nodes) -> None:
         """The event has been applied."""
         match event:
-            case Placed(topic_id, rows):
+            case Placed(topic_id, rows) if topics.replicas_version == topics.version:
                 self._note(topics.by_id[topic_id], (row for _, row in rows), nodes)
             case TopicConfigsChanged(topic_id):
                 self._note(topics.by_id[topic_id], topics.by_id[topic_id].rows, nodes)

@@ -20,6 +20,7 @@ FORMAT_VERSION = 2
 """Marks records that version 1 brokers would misread: super users, and topic settings unknown to them."""
 
 
+_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
 _FAMILY_CODECS = {codec.event: codec for family in FAMILIES for codec in family.codecs}
 _DECODERS = {codec.kind: codec.build for codec in _FAMILY_CODECS.values()}
 
@@ -29,12 +30,12 @@ def encode(event: Any) -> JournalRecord:
     codec = _FAMILY_CODECS[type(event)]
     kind, key, members = codec.kind, codec.key(event), codec.members(event)
     document = {"kind": kind, **members}
-    text = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    text = _ENCODER.encode(document)
     return JournalRecord(f"{kind}/{key}".encode(), bytes((_version_of(members),)) + text.encode())
 
 
 def _version_of(members: Mapping[str, Any]) -> int:
-    newer = "super" in members or newer_than_first(members.get("configs", {}))
+    newer = "super" in members or ("configs" in members and newer_than_first(members["configs"]))
     return FORMAT_VERSION if newer else FIRST_VERSION
 
 
@@ -46,7 +47,7 @@ def decode(record: JournalRecord) -> Any:
     if not FIRST_VERSION <= value[0] <= FORMAT_VERSION:
         raise ValueError(f"metadata record version {value[0]}, this broker reads up to {FORMAT_VERSION}")
     try:
-        document = json.loads(value[1:])
+        document = json.loads(value[1:].decode())
         return _DECODERS[document["kind"]](document)
     except (KeyError, TypeError, AttributeError, ValueError) as error:
         raise ValueError(f"unreadable metadata record: {error!r}") from error

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 from typing import Any
 
 from msgspec import Struct
@@ -212,28 +213,34 @@ def pack_rows(rows: Iterable[tuple[int, Row]]) -> bytes:
     for index, row in rows:
         epochs = (row.leader_epoch, row.partition_epoch, row.unclean_epoch)
         parts.append(_HEAD.pack(index, row.leader, *epochs, len(row.replicas)))
-        for node in row.replicas:
-            state = (node in row.synced) | (node in row.adding) << 1 | (node in row.removing) << 2
-            parts.append(_REPLICA.pack(node, state | (node in row.failed) << 3))
+        parts.append(_pack_replicas(row.replicas, row.synced, row.adding, row.removing, row.failed))
     return b"".join(parts)
+
+
+@lru_cache(1024)  # Most rows of a cluster repeat a few lists of replicas.
+def _pack_replicas(replicas: tuple[int, ...], *states: tuple[int, ...]) -> bytes:
+    return b"".join(
+        _REPLICA.pack(node, sum((node in nodes) << bit for bit, nodes in enumerate(states)))
+        for node in replicas
+    )
+
+
+@lru_cache(1024)
+def _unpack_replicas(packed: bytes) -> tuple[tuple[int, ...], ...]:
+    states = list(_REPLICA.iter_unpack(packed))
+    return tuple(tuple(node for node, state in states if state & bit == bit) for bit in (0, 1, 2, 4, 8))
 
 
 def unpack_rows(data: bytes) -> tuple[tuple[int, Row], ...]:
     """Raises ValueError."""
     rows, position = [], 0
-    shared: dict[bytes, list[tuple[int, ...]]] = {}  # Most rows of a topic repeat a few lists of replicas.
     while position + _HEAD.size <= len(data):
         index, leader, epoch, version, unclean, count = _HEAD.unpack_from(data, position)
         start = position + _HEAD.size
         position = start + count * _REPLICA.size
         if position > len(data):
             break
-        if (packed := data[start:position]) not in shared:
-            states = list(_REPLICA.iter_unpack(packed))
-            shared[packed] = [
-                tuple(node for node, state in states if state & bit == bit) for bit in (0, 1, 2, 4, 8)
-            ]
-        replicas, synced, *others = shared[packed]
+        replicas, synced, *others = _unpack_replicas(data[start:position])
         rows.append((index, Row(replicas, synced, leader, epoch, version, unclean, *others)))
     if position != len(data):
         raise ValueError("a partition's row is cut")

@@ -188,6 +188,8 @@ class Topics:
         self.replica_counts: Counter[int] = Counter()
         self.first_counts: Counter[int] = Counter()
         """Of how many partitions each node is the preferred leader."""
+        self.replicas_version = 0
+        """The version at which a partition last got other replicas."""
         self._collisions: dict[str, str] = {}
 
     def view(self) -> TopicsView:
@@ -238,6 +240,7 @@ class Topics:
                     if index == len(rows) or rows[index].replicas != row.replicas:
                         self._count(rows[index : index + 1], -1)
                         self._count((row,), 1)
+                        self.replicas_version = version
                     rows[index : index + 1] = (row,)
                 self._put(replace(topic, rows=tuple(rows), version=self.version))
             case PartitionsAdded(topic_id, partitions):
