@@ -462,6 +462,27 @@ broker:
   # group.share.record.lock.duration.ms: 30000
   # A member of a share group is removed after this time without a heartbeat. Accepts: at least 1.
   # group.share.session.timeout.ms: 45000
+  # The time between the heartbeats of a member of a streams group. Accepts: at least 1.
+  # group.streams.heartbeat.interval.ms: 5000
+  # How long an empty streams group waits for more members before it hands out tasks. Accepts: at least
+  # 0.
+  # group.streams.initial.rebalance.delay.ms: 3000
+  # The greatest streams.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.streams.max.heartbeat.interval.ms: 15000
+  # The greatest streams.session.timeout.ms of a group. Accepts: at least 1.
+  # group.streams.max.session.timeout.ms: 60000
+  # Members one streams group may have; Kafka has no bound here. Accepts: 1 to 2000.
+  # group.streams.max.size: 1000
+  # The greatest streams.num.standby.replicas of a group. Accepts: 0 to 10.
+  # group.streams.max.standby.replicas: 2
+  # The least streams.heartbeat.interval.ms of a group. Accepts: at least 1.
+  # group.streams.min.heartbeat.interval.ms: 5000
+  # The least streams.session.timeout.ms of a group. Accepts: at least 1.
+  # group.streams.min.session.timeout.ms: 45000
+  # How many other processes keep a copy of the state of a task. Accepts: at least 0.
+  # group.streams.num.standby.replicas: 0
+  # A member of a streams group is removed after this time without a heartbeat. Accepts: at least 1.
+  # group.streams.session.timeout.ms: 45000
   # Pause of the cleaner when there is nothing to clean. Accepts: at least 0.
   # log.cleaner.backoff.ms: 15000
   # Memory for the key map of one compaction; more keys take several passes. Accepts: at least 1048576.

@@ -10,13 +10,20 @@ import click
 
 from rivven_cli.completing import groups
 from rivven_cli.completing import topics as topics_known
+from rivven_cli.every_node import EveryNode
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
 from rivven_cli.pairs import point_in_time
 from rivven_cli.session import Session, pass_session
 
 if TYPE_CHECKING:
-    from rivven_client.groups import GroupInfo
+    from rivven_client.groups import GroupInfo, OffsetInfo
+
+_Row = dict[str, Any]
+
+streams_option = click.option(
+    "--streams", is_flag=True, help="For applications with group.protocol=streams. Uses the Admin API."
+)
 
 
 @click.group()
@@ -25,39 +32,38 @@ def group() -> None:
 
 
 @group.command("list")
+@streams_option
 @output_option
 @pass_session
-def list_(session: Session, output: str) -> None:
+def list_(session: Session, streams: bool, output: str) -> None:
     """List groups."""
     from rivven_client.groups import list_groups
 
-    rows = [asdict(group) for group in list_groups(session.connection)]
+    nodes = EveryNode(session, "streams-groups")
+    if streams:
+        states = {row["group"]: row["state"].lower() for own in nodes.listings().values() for row in own}
+        rows = [{"group": name, "state": states[name], "kind": "streams"} for name in sorted(states)]
+    else:
+        rows = [asdict(group) for group in list_groups(session.connection)]
     show_rows(output, rows, ("group", "state", "kind"))
+    nodes.report_gaps()
 
 
 @group.command("describe")
 @click.argument("name", shell_complete=groups)
+@streams_option
 @output_option
 @pass_session
-def describe(session: Session, name: str, output: str) -> None:
+def describe(session: Session, name: str, streams: bool, output: str) -> None:
     """Show a group's members, committed offsets and lag."""
-    from rivven_client.groups import describe_group
-
-    info = describe_group(session.connection, name)
-    facts = {
-        "group": info.group,
-        "state": info.state,
-        "assignor": info.assignor,
-        "coordinator": info.coordinator,
-    }
-    members, offsets = _members(info), _offsets(info)
+    facts, members, offsets = (_streams_group if streams else _consumer_group)(session, name)
     if output != "table":
         show_one(output, {**facts, "members": members, "offsets": offsets})
         return
     show_one(output, facts)
     if members:
         click.echo()
-        show_rows(output, members, ("member", "client", "host", "partitions"))
+        show_rows(output, members, tuple(members[0]))
     if offsets:
         click.echo()
         show_rows(output, offsets, ("topic", "partition", "committed", "end", "lag"))
@@ -151,6 +157,28 @@ def delete(session: Session, names: tuple[str, ...], yes: bool, dry_run: bool, o
     done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
 
 
+def _consumer_group(session: Session, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+    from rivven_client.groups import describe_group
+
+    info = describe_group(session.connection, name)
+    facts = {key: getattr(info, key) for key in ("group", "state", "assignor", "coordinator")}
+    return facts, _members(info), _offsets(info.offsets)
+
+
+def _streams_group(session: Session, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+    from rivven_client.admin import path
+    from rivven_client.groups import offsets_with_ends
+
+    found = EveryNode(session, "streams-groups").at_owner(
+        lambda admin: admin.get(path("streams-groups", name))
+    )
+    for member in found["members"]:
+        for role in ("active", "standby"):
+            member[role] = [f"{key}_{index}" for key, own in sorted(member[role].items()) for index in own]
+    facts = {"group": name, "state": found["state"].lower()}
+    return facts, found["members"], _offsets(offsets_with_ends(session.connection, name))
+
+
 def _members(info: GroupInfo) -> list[dict[str, Any]]:
     return [
         {
@@ -163,7 +191,7 @@ def _members(info: GroupInfo) -> list[dict[str, Any]]:
     ]
 
 
-def _offsets(info: GroupInfo) -> list[dict[str, Any]]:
+def _offsets(offsets: tuple[OffsetInfo, ...]) -> list[dict[str, Any]]:
     return [
         {
             "topic": offset.topic,
@@ -173,5 +201,5 @@ def _offsets(info: GroupInfo) -> list[dict[str, Any]]:
             "lag": offset.lag,
             "metadata": offset.metadata,
         }
-        for offset in info.offsets
+        for offset in offsets
     ]

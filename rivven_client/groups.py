@@ -77,7 +77,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
 def describe_group(connection: Connection, group: str) -> GroupInfo:
     """One group with members, committed offsets and lag; raises ClientFailed (NOT_FOUND)."""
     described = connection.result(connection.admin().describe_consumer_groups([group])[group], group)
-    offsets = _with_ends(connection, committed_offsets(connection, group))
+    offsets = offsets_with_ends(connection, group)
     if _name(described.state) == "dead" and not offsets:
         raise ClientFailed(f"there is no group {group!r}, or it may not be seen", FailureKind.NOT_FOUND)
     members = tuple(
@@ -153,9 +153,11 @@ def shifted_offsets(
     return {key: min(max(current[key] + by, low[key]), high[key]) for key in low if current.get(key, -1) >= 0}
 
 
-def _with_ends(connection: Connection, parts: Sequence[TopicPartition]) -> tuple[OffsetInfo, ...]:
+def offsets_with_ends(connection: Connection, group: str) -> tuple[OffsetInfo, ...]:
+    """Every committed offset of a group, beside the end of its partition."""
     from confluent_kafka.admin import OffsetSpec
 
+    parts = committed_offsets(connection, group)
     ends: dict[TopicPartitionKey, int] = {}
     by_topic: dict[str, list[int]] = {}
     for part in parts:

@@ -36,6 +36,7 @@ from rivven.api import (
 )
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
 from rivven.api.share.rows import share_rows
+from rivven.api.streams.rows import streams_rows
 from rivven.api.table import UNAUDITED, Handler, Row, Table
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 
@@ -54,6 +55,7 @@ class HandlerSet(Struct, frozen=True):
     groups: groups.GroupHandlers  # This field hides the module, so it must be its last use.
     consumer_groups: consumer_groups.ConsumerGroupHandlers
     share_groups: Handler
+    streams_groups: Handler
     group_offsets: group_offsets.GroupOffsetHandlers
     topics: topics.TopicHandlers
     configs: configs.ConfigHandlers
@@ -80,6 +82,7 @@ def build_table(handlers: HandlerSet) -> Table:
             *_data_rows(handlers),
             *_group_rows(handlers),
             *share_rows(handlers.share_groups),
+            *streams_rows(handlers.streams_groups),
             *_transaction_rows(handlers),
             *_topic_rows(handlers),
             *_config_rows(handlers),

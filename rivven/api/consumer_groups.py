@@ -99,7 +99,7 @@ class ConsumerGroupHandlers:
 
     async def _describe(self, context: RequestContext, group_id: str) -> Any:
         group = self._coordinator.consumer_group(group_id)
-        if group is None:
+        if group is None or group.kind != "consumer":
             raise RivvenError("there is no such group of type consumer", ErrorCode.GROUP_ID_NOT_FOUND)
         entry = _Describe.DescribedGroup(
             group_id=group_id,

@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
-from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, LEVELS, TRANSACTIONS_LEVEL, UpgradeCluster
+from rivven.cluster.metadata.nodes import (
+    CONSUMER_GROUPS_LEVEL,
+    LEVELS,
+    STREAMS_GROUPS_LEVEL,
+    TRANSACTIONS_LEVEL,
+    UpgradeCluster,
+)
 from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -129,6 +135,8 @@ def _fixed_features(level: int) -> dict[str, int]:
         features[TRANSACTION_FEATURE] = TRANSACTION_VERSION
     if not level or level >= CONSUMER_GROUPS_LEVEL:
         features["group.version"] = features["share.version"] = 1
+    if not level or level >= STREAMS_GROUPS_LEVEL:
+        features["streams.version"] = 1
     return features
 
 

@@ -21,6 +21,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed, address_failure
 from rivven.core.private_files import PrivateFileError
+from rivven.groups.service import GroupCoordinator
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.identity.admission import Admission
@@ -103,6 +104,7 @@ class Administration:
         membership: Membership | None,
         sessions: Sessions,
         transactions: Transactions,
+        groups: GroupCoordinator,
         auditing: Auditing,
         network: Network,
         tls: TlsMaterial,
@@ -138,6 +140,7 @@ class Administration:
             roles=roles,
             sessions=sessions,
             transactions=transactions,
+            groups=groups,
             authentication=authentication.services,
             tokens=tokens,
             scram_iterations=self._config.auth.scram.iterations,

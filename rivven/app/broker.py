@@ -276,6 +276,7 @@ class Broker:
         self._administration.open(
             console=ConsoleParts(config, kafka, links, self._sessions, self._auditing, self._tls),
             transactions=self._transactions,
+            groups=groups,
             admission=admission,
             authentication=authentication,
             tokens=tokens.service,
@@ -324,6 +325,7 @@ class Broker:
             groups=groups,
             transactions=self._transactions,
             admission=admission,
+            dispatch=lambda: dispatch,
             responses=responses,
             workers=self._client_workers,
             tasks=self._requests,
@@ -343,7 +345,7 @@ class Broker:
             sink=self._client_metrics,
         )
         limiting = Limiting(config, metadata, self._clock, self._metrics)
-        dispatch = Dispatch(
+        dispatch: Dispatch = Dispatch(
             self._tracing.traced(build_table(handlers), metadata),
             Gate(chain, self._auditing.trail),
             self._clock,

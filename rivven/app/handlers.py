@@ -19,6 +19,7 @@ from rivven.api.configs import ConfigHandlers
 from rivven.api.consumer_groups import ConsumerGroupHandlers
 from rivven.api.credentials import CredentialHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
+from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
@@ -38,6 +39,7 @@ from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
 from rivven.app.share_groups import share_handler
+from rivven.app.streams_groups import streams_handler
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
@@ -66,6 +68,7 @@ def build_handlers(
     groups: GroupCoordinator,
     transactions: Transactions,
     admission: Admission,
+    dispatch: Callable[[], Dispatch],
     responses: MemoryBudget,
     workers: WorkerPool,
     tasks: Tasks,
@@ -109,6 +112,7 @@ def build_handlers(
         groups=GroupHandlers(groups),
         consumer_groups=ConsumerGroupHandlers(groups),
         share_groups=share_handler(groups, replicas, links, topology, responses, metrics),
+        streams_groups=streams_handler(groups, dispatch),
         group_admin=GroupAdminHandlers(groups),
         group_offsets=group_offsets,
         topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption),

@@ -95,6 +95,23 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("request without records", "protocol.codec:MAX_STRUCTURED_BYTES", CLOSED, "bytes"),
         L("array elements in one request", "protocol.parse_compiler:MAX_ELEMENTS", CLOSED),
     ),
+    "Streams groups": (
+        L("members of a streams group", "group.streams.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
+        L("subtopologies", "api.streams.reading:SUBTOPOLOGIES_MAX", "`STREAMS_INVALID_TOPOLOGY` (130)"),
+        L(
+            "topics and their settings in a topology",
+            "api.streams.reading:ENTRIES_MAX",
+            "`STREAMS_INVALID_TOPOLOGY` (130)",
+        ),
+        L("tasks", "groups.streams.topology:TASKS_MAX", "the status `INCORRECTLY_PARTITIONED_TOPICS`"),
+        L(
+            "an id, host, tag or setting",
+            "api.streams.reading:TEXT_BYTES_MAX",
+            "`INVALID_REQUEST` (42)",
+            "bytes",
+        ),
+        L("tags of a member", "api.streams.reading:TAGS_MAX", "`INVALID_REQUEST` (42)"),
+    ),
     "Share groups": (
         L("members of a share group", "group.share.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
         L("topics of a member", "api.share.groups:TOPICS_MAX", "`INVALID_REQUEST` (42)"),

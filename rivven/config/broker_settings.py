@@ -40,6 +40,23 @@ def _fixed(
     )
 
 
+def _sessions(kind: str, whose: str) -> list[Setting]:
+    """Each type of group that the broker assigns has these settings."""
+    times = (
+        (
+            "session.timeout.ms",
+            45_000,
+            f"A member of {whose} is removed after this time without a heartbeat.",
+        ),
+        ("min.session.timeout.ms", 45_000, f"The least {kind}.session.timeout.ms of a group."),
+        ("max.session.timeout.ms", 60_000, f"The greatest {kind}.session.timeout.ms of a group."),
+        ("heartbeat.interval.ms", 5_000, f"The time between the heartbeats of a member of {whose}."),
+        ("min.heartbeat.interval.ms", 5_000, f"The least {kind}.heartbeat.interval.ms of a group."),
+        ("max.heartbeat.interval.ms", 15_000, f"The greatest {kind}.heartbeat.interval.ms of a group."),
+    )
+    return [_fixed(f"group.{kind}.{name}", Kind.INT, ms, doc, minimum=1) for name, ms, doc in times]
+
+
 _TRANSACTIONS = (
     _fixed(
         "transaction.state.log.num.partitions",
@@ -125,48 +142,7 @@ _GROUPS = (
         "Members one group may have; Kafka has no bound here, this broker bounds every list it keeps.",
         minimum=1,
     ),
-    _fixed(
-        "group.consumer.session.timeout.ms",
-        Kind.INT,
-        45_000,
-        "A member of the new protocol is removed after this time without a heartbeat.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.consumer.min.session.timeout.ms",
-        Kind.INT,
-        45_000,
-        "The least consumer.session.timeout.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.consumer.max.session.timeout.ms",
-        Kind.INT,
-        60_000,
-        "The greatest consumer.session.timeout.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.consumer.heartbeat.interval.ms",
-        Kind.INT,
-        5_000,
-        "The time between the heartbeats of a member of the new protocol.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.consumer.min.heartbeat.interval.ms",
-        Kind.INT,
-        5_000,
-        "The least consumer.heartbeat.interval.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.consumer.max.heartbeat.interval.ms",
-        Kind.INT,
-        15_000,
-        "The greatest consumer.heartbeat.interval.ms of a group.",
-        minimum=1,
-    ),
+    *_sessions("consumer", "the new protocol"),
     _fixed(
         "group.consumer.max.size",
         Kind.INT,
@@ -192,51 +168,44 @@ _GROUPS = (
     ),
 )
 
+_STREAMS_GROUPS = (
+    *_sessions("streams", "a streams group"),
+    _fixed(
+        "group.streams.max.size",
+        Kind.INT,
+        1_000,
+        "Members one streams group may have; Kafka has no bound here.",
+        minimum=1,
+        maximum=2_000,
+    ),
+    _fixed(
+        "group.streams.num.standby.replicas",
+        Kind.INT,
+        0,
+        "How many other processes keep a copy of the state of a task.",
+        minimum=0,
+    ),
+    _fixed(
+        "group.streams.max.standby.replicas",
+        Kind.INT,
+        2,
+        "The greatest streams.num.standby.replicas of a group.",
+        minimum=0,
+        maximum=10,
+    ),
+    _fixed(
+        "group.streams.initial.rebalance.delay.ms",
+        Kind.INT,
+        3_000,
+        "How long an empty streams group waits for more members before it hands out tasks.",
+        minimum=0,
+    ),
+)
+
 SHARE_LOCKS_MAX = 10_000
 
 _SHARE_GROUPS = (
-    _fixed(
-        "group.share.session.timeout.ms",
-        Kind.INT,
-        45_000,
-        "A member of a share group is removed after this time without a heartbeat.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.share.min.session.timeout.ms",
-        Kind.INT,
-        45_000,
-        "The least share.session.timeout.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.share.max.session.timeout.ms",
-        Kind.INT,
-        60_000,
-        "The greatest share.session.timeout.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.share.heartbeat.interval.ms",
-        Kind.INT,
-        5_000,
-        "The time between the heartbeats of a member of a share group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.share.min.heartbeat.interval.ms",
-        Kind.INT,
-        5_000,
-        "The least share.heartbeat.interval.ms of a group.",
-        minimum=1,
-    ),
-    _fixed(
-        "group.share.max.heartbeat.interval.ms",
-        Kind.INT,
-        15_000,
-        "The greatest share.heartbeat.interval.ms of a group.",
-        minimum=1,
-    ),
+    *_sessions("share", "a share group"),
     _fixed(
         "group.share.record.lock.duration.ms",
         Kind.INT,
@@ -509,6 +478,7 @@ BROKER_SETTINGS: dict[str, Setting] = table(
         (
             *_GROUPS,
             *_SHARE_GROUPS,
+            *_STREAMS_GROUPS,
             *_TRANSACTIONS,
             *_LOG,
             *_TOKENS,

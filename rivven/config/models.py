@@ -297,6 +297,10 @@ _ORDERED = (
     ("group.share.min.heartbeat.interval.ms", "group.share.max.heartbeat.interval.ms"),
     ("group.share.min.record.lock.duration.ms", "group.share.max.record.lock.duration.ms"),
     ("group.share.heartbeat.interval.ms", "group.share.session.timeout.ms"),
+    ("group.streams.min.session.timeout.ms", "group.streams.max.session.timeout.ms"),
+    ("group.streams.min.heartbeat.interval.ms", "group.streams.max.heartbeat.interval.ms"),
+    ("group.streams.heartbeat.interval.ms", "group.streams.session.timeout.ms"),
+    ("group.streams.num.standby.replicas", "group.streams.max.standby.replicas"),
     ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
     ("sasl.server.max.receive.size", "socket.request.max.bytes"),
     ("message.max.bytes", "socket.request.max.bytes"),  # a batch travels in one request

@@ -93,8 +93,8 @@ class LeaveGroup(Struct, frozen=True):
     members: tuple[tuple[str, str | None], ...]
 
 
-Partitions = Mapping[UUID, frozenset[int]]
-"""Topic id -> partitions."""
+Partitions = Mapping[Any, frozenset[int]]
+"""Topic id -> partitions. In a streams group, the keys are of type `Role`."""
 
 
 class ConsumerHeartbeat(Struct, frozen=True):
@@ -174,6 +174,12 @@ class Unassigned(Struct, frozen=True):
 
 class PlanTargets(Struct, frozen=True):
     """Answered with a `consumer.planning.Plan`, or with None if the targets are up to date."""
+
+    group_id: str
+
+
+class DescribeStreams(Struct, frozen=True):
+    """Answered with a `streams.group.Description`, or with None if there is no such streams group."""
 
     group_id: str
 

@@ -57,13 +57,16 @@ class OffsetStaged(Struct, frozen=True):
 
 
 class Key(IntEnum):
-    """The records of a group of type `consumer`, by the number that their keys begin with."""
+    """The records of a group that the broker assigns. Those of type `consumer` begin with this number."""
 
     EPOCH = 3
     MEMBER = 5
     TARGET_EPOCH = 6
     TARGET = 7
     ASSIGNMENT = 8
+    TOPOLOGY = 100
+    """Only streams groups have this and the next."""
+    RUN = 101
 
 
 class ConsumerStored(Struct, frozen=True):
@@ -72,12 +75,16 @@ class ConsumerStored(Struct, frozen=True):
     group_id: str
     key: Key
     member_id: str
-    """Empty for the two epochs."""
+    """Empty for what belongs to the whole group."""
     value: Any
 
 
-SHARE_KEY = 1000
-"""The number that the keys of share groups begin with. It is far from those that Kafka uses."""
+class StreamsStored(ConsumerStored, frozen=True):
+    """Durable: the same for a group of type `streams`."""
+
+
+SHARE_KEY, STREAMS_KEY = 1000, 1001
+"""The numbers that the keys of these groups begin with. They are far from those that Kafka uses."""
 
 
 class ShareStored(Struct, frozen=True):

@@ -92,6 +92,7 @@ class GroupMachine:
         self._groups: dict[str, Group] = {}
         self._timers = Timers[str]()
         self.consumer_groups: dict[str, ConsumerGroup] = {}
+        """Streams groups are among them."""
         self.share_groups: dict[str, ShareGroup] = {}
 
     @cached_property
@@ -426,7 +427,7 @@ class GroupMachine:
         for group_id in self.group_ids():
             group, stored = self._groups.get(group_id), self.stored.get(group_id)
             if consumers := self.consumer_groups.get(group_id):
-                listed.append(GroupListing(group_id, offsets.CONSUMER, consumers.state, "Consumer"))
+                listed.append(GroupListing(group_id, consumers.kind, consumers.state, consumers.kind.title()))
             elif share := self.share_groups.get(group_id):
                 listed.append(GroupListing(group_id, "share", share.state, "Share"))
             elif group is not None:

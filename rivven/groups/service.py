@@ -130,7 +130,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return self._clock.monotonic() >= shard.writes_from
 
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
-        """The durable state of a group of type `consumer`. Raises RivvenError with 14, 15 or 16."""
+        """The durable state of a group that the broker assigns. Raises RivvenError with 14, 15 or 16."""
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
 
     def committed_offsets(self, group_id: str, *, stable: bool = False) -> OffsetTable:

@@ -40,6 +40,7 @@ class GroupSettings(Struct, frozen=True):
     check_interval_ms: int = 10 * MS_PER_MINUTE
     consumer_max_size: int = 10_000
     share_max_size: int = 200
+    streams_max_size: int = 1_000
     assignors: tuple[str, ...] = ("uniform", "range")
     upgrades: bool = True
     downgrades: bool = True
@@ -57,6 +58,7 @@ def group_settings(broker: Mapping[str, Any]) -> GroupSettings:
         check_interval_ms=broker["offsets.retention.check.interval.ms"],
         consumer_max_size=broker["group.consumer.max.size"],
         share_max_size=broker["group.share.max.size"],
+        streams_max_size=broker["group.streams.max.size"],
         assignors=broker["group.consumer.assignors"],
         upgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "upgrade"),
         downgrades=broker["group.consumer.migration.policy"] in ("bidirectional", "downgrade"),

@@ -7,7 +7,7 @@ Pure. Key and value each start with an int16 version:
     group    key 2 group                       value 3 protocol, generation, leader, members
     removed  the same key                      null
 
-The other types of groups have their own keys (see `consumer/` and `share/`). Other keys are left alone.
+The other types of groups have their own keys (see their folders). Other keys are left alone.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 
 from rivven.groups.events import (
     SHARE_KEY,
+    STREAMS_KEY,
     CommittedOffset,
     ConsumerStored,
     DurableEvent,
@@ -26,6 +27,7 @@ from rivven.groups.events import (
     OffsetStaged,
     OffsetStored,
     ShareStored,
+    StreamsStored,
 )
 from rivven.groups.group import GroupStored, StoredMember
 from rivven.machine.state_machine import JournalRecord
@@ -65,6 +67,10 @@ def encode(event: DurableEvent) -> JournalRecord:
             from rivven.groups.share import stored_records as share_records
 
             return share_records.encode(event)
+        case StreamsStored():
+            from rivven.groups.streams import stored_records as streams_records
+
+            return streams_records.encode(event)
         case ConsumerStored():
             from rivven.groups.consumer import stored_records
 
@@ -104,7 +110,11 @@ def _decode(record: JournalRecord) -> DurableEvent | None:
         from rivven.groups.share import stored_records as share_records
 
         return share_records.decode(record.key, record.value)
-    if version in Key.__members__.values():
+    if version == STREAMS_KEY:
+        from rivven.groups.streams import stored_records as streams_records
+
+        return streams_records.decode(record.key, record.value)
+    if version in Key.__members__.values() and version < Key.TOPOLOGY:
         from rivven.groups.consumer import stored_records
 
         return stored_records.decode(Key(version), record.key, record.value)

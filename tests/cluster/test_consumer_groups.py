@@ -1,9 +1,11 @@
-"""A group of the new protocol outlives its coordinator."""
+"""Groups that the broker assigns outlive their coordinator."""
 
 import pytest
 
 from tests.cluster.served import coordinator, in_racks
+from tests.conformance import sharing
 from tests.conformance.member import Member, configure, described
+from tests.conformance.streaming import Thread, internal, part
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -20,6 +22,13 @@ def test_the_next_coordinator_finishes_a_revocation(tmp_path):
             assert first.join() == second.join() == first.beat() == 0
             assert first.commit(*first.assigned, 0, first.epoch) == 0
             before = described(client, name)
+            application = next(each for n in range(999) if coordinator(cluster, each := f"a{n}") == own)
+            assert sharing.configure(client, application, "streams", initial_rebalance_delay_ms=0) == 0
+            giver, taker = (Thread(client, application, part(name, logs=[internal("log")])) for _ in range(2))
+            assert giver.join() == 0
+            giver.wait_for(2)
+            assert taker.join() == giver.beat() == 0
+            tasks = giver.described()
         cluster[own].kill()
         cluster.until(lambda: coordinator(cluster, name) != own, "another coordinator")
         with cluster.client(coordinator(cluster, name)) as client:
@@ -32,3 +41,9 @@ def test_the_next_coordinator_finishes_a_revocation(tmp_path):
                 6_003,
             )
             assert second.offsets(second.epoch).topics[0].partitions[0].committed_offset == 7
+        cluster.until(lambda: coordinator(cluster, application) != own, "another coordinator")
+        with cluster.client(coordinator(cluster, application)) as client:
+            giver.client = taker.client = client
+            assert (taker.beat(), taker.partitions, giver.described()) == (0, [], tasks)
+            assert giver.acknowledge() == taker.beat() == 0
+            assert (giver.partitions, taker.partitions) == (["0_0"], ["0_1"])

@@ -8,8 +8,10 @@ from confluent_kafka import Producer
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from tests.cluster.served import coordinator, in_racks
+from tests.conformance import sharing
 from tests.conformance.client import fresh
 from tests.conformance.member import Member, configure
+from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import (
     Transactional,
     committed_values,
@@ -128,10 +130,15 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
             assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
             assert (features()["group.version"], member.join()) == (1, 0)
             assert (features()["share.version"], worst(settled(client, 1, share))) == (1, 0)
+
+            thread = Thread(client, "application", part("t"))
+            assert "streams.version" not in features() and thread.join() == E.UNSUPPORTED_VERSION
+            assert sharing.configure(client, "g", "streams", num_standby_replicas=1) == E.UNSUPPORTED_VERSION
             assert subscribe(client, "all", metrics="*") == E.UNSUPPORTED_VERSION
             update.max_version_level = 3
             assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
             assert (subscribe(client, "all", metrics="*"), listed(client)) == (0, ["all"])
+            assert (features()["streams.version"], thread.join()) == (1, 0)
 
 
 @pytest.mark.nightly

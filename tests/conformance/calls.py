@@ -13,6 +13,7 @@ from tests.conformance import admin_calls
 from tests.conformance.answers import NOT_ASKED, CallCase, Names, no_errors
 from tests.conformance.client import batch, fetch_request, fresh, produce_request, read_all
 from tests.conformance.sharing import SHARE_CALLS
+from tests.conformance.streaming import Beat, flat, joining, part
 from tests.conformance.transactional import (
     Transactional,
 )
@@ -285,6 +286,12 @@ def _consumer_join(version: int, names: Names) -> Any:
     )
 
 
+def _check_tasks(answer: Any, version: int, _names: Names) -> None:
+    (group,) = answer.groups
+    assert "0_0" in flat(group.members[0].target_assignment.active_tasks)
+    assert group.assignor_name == ("sticky" if version else None)
+
+
 def _check_assigned(member: Any, _version: int, names: Names) -> None:
     (topic,) = member.assignment.topic_partitions
     assert member.member_id and (member.member_epoch, topic.topic_id, topic.partitions) == (
@@ -349,6 +356,17 @@ CALLS: dict[ApiKey, CallCase] = {
     ApiKey.CONSUMER_GROUP_DESCRIBE: CallCase(
         lambda version, names: m.ConsumerGroupDescribeRequest(group_ids=[names.group]),
         lambda answer, version, names: _check_assigned(answer.groups[0].members[0], version, names),
+    ),
+    ApiKey.STREAMS_GROUP_HEARTBEAT: CallCase(
+        lambda version, names: Beat(
+            group_id=f"{names.group}-streams",
+            member_id="m",
+            **joining(part(names.topic)) | {"process_id": "p"},
+        ),
+        no_errors,
+    ),
+    ApiKey.STREAMS_GROUP_DESCRIBE: CallCase(
+        lambda version, names: m.StreamsGroupDescribeRequest(group_ids=[names.group]), _check_tasks
     ),
     **SHARE_CALLS,
     ApiKey.DELETE_GROUPS: CallCase(

@@ -11,7 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from rivven.protocol import messages as m
 from tests.conformance.client import Client
+from tests.conformance.transactional import settled
+from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.connection import Account, Connection
 
@@ -72,6 +75,19 @@ def plain(broker: ShippedBroker) -> Connection:
 def admin(plain: Connection) -> Iterator[Client]:
     """A connection of the administrator."""
     with Client(plain) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def kafka(java, tmp_path_factory):
+    with ApacheKafka(tmp_path_factory.mktemp("kafka"), java.tool_command) as kafka:
+        yield Connection(kafka.bootstrap, None, None)
+
+
+@pytest.fixture(params=["plain", pytest.param("kafka", marks=pytest.mark.nightly)])
+def either(request):
+    with Client(request.getfixturevalue(request.param), login=request.param == "plain") as client:
+        settled(client, 3, m.FindCoordinatorRequest(key="g"))
         yield client
 
 

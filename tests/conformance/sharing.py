@@ -15,11 +15,11 @@ def ask(client, request):
     return settled(client, APIS[request.__api_key__].max, request)
 
 
-def configure(client, group, **settings):
+def configure(client, group, prefix="share", **settings):
     """`isolation_level=x` sets share.isolation.level."""
     kind = m.IncrementalAlterConfigsRequest
     configs = [
-        kind.AlterableConfig(name=f"share.{name.replace('_', '.')}", value=str(value))
+        kind.AlterableConfig(name=f"{prefix}.{name.replace('_', '.')}", value=str(value))
         for name, value in settings.items()
     ]
     resource = kind.AlterConfigsResource(resource_type=32, resource_name=group, configs=configs)

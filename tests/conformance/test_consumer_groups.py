@@ -10,8 +10,6 @@ from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.member import Member, configure, described, listed
 from tests.conformance.transactional import Transactional, settled, stable_offset, until, worst
-from tests.shipped.apache_kafka import ApacheKafka
-from tests.shipped.connection import Connection
 from tests.shipped.trail import events
 from tests.simulation.groups.consumer_world import subscription
 
@@ -20,19 +18,6 @@ SETTINGS = {
     "group.consumer.min.session.timeout.ms": 100,
     "group.consumer.min.heartbeat.interval.ms": 10,
 }
-
-
-@pytest.fixture(scope="module")
-def kafka(java, tmp_path_factory):
-    with ApacheKafka(tmp_path_factory.mktemp("kafka"), java.tool_command) as kafka:
-        yield Connection(kafka.bootstrap, None, None)
-
-
-@pytest.fixture(params=["plain", pytest.param("kafka", marks=pytest.mark.nightly)])
-def either(request):
-    with Client(request.getfixturevalue(request.param), login=request.param == "plain") as client:
-        settled(client, 3, m.FindCoordinatorRequest(key="g"))
-        yield client
 
 
 def first_member(client, **fields):

@@ -86,9 +86,10 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
         "transaction.version",
         "group.version",
         "share.version",
+        "streams.version",
     ]
-    feature, transactions, groups, shares = answer.finalized_features
-    assert (transactions.max_version_level, groups.max_version_level, shares.max_version_level) == (2, 1, 1)
+    feature, *others = answer.finalized_features
+    assert [each.max_version_level for each in others] == [2, 1, 1, 1]
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one
 
 

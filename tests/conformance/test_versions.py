@@ -70,9 +70,10 @@ def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, versi
             required = admin.call(key, version, case.request(version, names))
             assert required.error_code == ErrorCode.MEMBER_ID_REQUIRED
             names = dataclasses.replace(names, member=required.member_id)
-    elif key is ApiKey.CONSUMER_GROUP_DESCRIBE:
-        join = CALLS[ApiKey.CONSUMER_GROUP_HEARTBEAT].request(1, names)
-        admin.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, join)
+    elif key in (ApiKey.CONSUMER_GROUP_DESCRIBE, ApiKey.STREAMS_GROUP_DESCRIBE):
+        heartbeat = ApiKey[key.name.replace("DESCRIBE", "HEARTBEAT")]
+        join = CALLS[heartbeat].request(1, names)
+        admin.call(heartbeat, 1, join)
         names = dataclasses.replace(names, group=join.group_id)
     elif "SHARE" in key.name:
         names = prepared(admin, names, key)

@@ -18,6 +18,7 @@ from rivven.config.admin import AdminConfig
 from rivven.records.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, batch, fresh, now_ms
+from tests.conformance.streaming import Thread, part
 from tests.conformance.web import Web, web_of
 from tests.console.visitor import Visitor
 from tests.shipped import trail
@@ -427,3 +428,10 @@ def test_without_tls_everybody_is_anonymous(tmp_path):
         assert json.load(connection.getresponse())["principal"] == "user:ANONYMOUS"
         connection.close()
         assert "Secure" not in cookie
+
+
+def test_a_streams_group_shows_its_members(admin, kafka):
+    thread = Thread(kafka, fresh(), part(kafka.create_topic()))
+    assert thread.join() == 0
+    seen = admin.get("/group", group=thread.group)
+    assert (seen["type"], seen["members"][0]["id"]) == ("Streams", thread.id)

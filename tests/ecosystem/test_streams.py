@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
 from collections import Counter
 
@@ -9,6 +11,8 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
+from tests.conformance.client import Client
+from tests.conformance.sharing import configure
 from tests.ecosystem.installing import java_command, quix_python
 
 pytestmark = pytest.mark.nightly
@@ -95,6 +99,47 @@ def test_kafka_streams_counts_exactly_once_although_it_is_killed(manual):
     application.stop()
     assert words.counted() == words.expected()
     assert not manual.unused_rights()
+
+
+def test_a_standby_takes_over_in_a_streams_group(manual, java):
+    manual.follow("wordcount", "Kafka Streams", "Exactly once in Streams", "Tasks that the broker assigns")
+    words, login = Words(manual.topics), manual.broker.connection()
+    with Client(login) as client:
+        assert configure(client, "wordcount", "streams", num_standby_replicas=1) == 0
+
+    def start(name):
+        own = f"group.instance.id={name}\nstate.dir={manual.directory / name}\napplication.server={name}:1\n"
+        (manual.directory / f"{name}.properties").write_text(
+            (manual.directory / "streams.properties").read_text() + own
+        )
+        return manual.start(name, java_command("streams", "WordCount", f"{name}.properties"))
+
+    def tasks(role):
+        admin = "--admin-url", manual.broker.admin_url()
+        group = json.loads(manual.rivven(*admin, "group", "describe", "wordcount", "--streams", "-o", "json"))
+        return [len(member[role]) for member in group["members"]]
+
+    def tool(arguments):
+        file = login.java_file(manual.directory / "command.properties")
+        where = "--bootstrap-server", login.bootstrap, "--command-config", str(file)
+        done = java.tool("org.apache.kafka.tools.streams.StreamsGroupCommand", *where, *arguments.split())
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    words.feed()
+    first = start("first")
+    first.until(words.arrived)
+    second = start("second")
+    second.until(lambda: words.feed() or (tasks("active"), tasks("standby")) == ([2, 2], [1, 1]))
+    assert re.search("wordcount +Stable", tool("--list --state"))
+    assert re.search("ACTIVE: .*STANDBY: 1:", tool("--describe --members --group wordcount"))
+
+    manual.crash_in_a_transaction(first, "counts", words.feed)
+    words.feed()
+    second.until(lambda: words.arrived() and tasks("active") == [4])
+    second.stop()
+    assert words.counted() == words.expected()
+    assert re.search("sentences +1 +0", tool("--describe --offsets --group wordcount"))
 
 
 def test_quix_streams_restores_its_counts(manual):

@@ -12,7 +12,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.commands import ConfigChange
 from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
-from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, Nodes
+from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, Nodes
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.settings import Kind, Setting
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
@@ -20,18 +20,26 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 GROUPS_MAX = 10_000
 NAME_CHARACTERS_MAX = 1_000
 
-SESSION, HEARTBEAT = "consumer.session.timeout.ms", "consumer.heartbeat.interval.ms"
-SHARE_SESSION, SHARE_HEARTBEAT = "share.session.timeout.ms", "share.heartbeat.interval.ms"
+STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 
-_TIMES = HEARTBEAT, SESSION, SHARE_HEARTBEAT, SHARE_SESSION, "share.record.lock.duration.ms"
+_SESSIONS = {
+    f"{kind}.heartbeat.interval.ms": f"{kind}.session.timeout.ms" for kind in ("consumer", "share", "streams")
+}
+
+_BOUNDED = *_SESSIONS, *_SESSIONS.values(), STANDBYS, "share.record.lock.duration.ms"
 """The broker's settings give these a lower and an upper bound."""
 
 _DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
 
 GROUP_SETTINGS = {
     name: dataclasses.replace(BROKER_SETTINGS[f"group.{name}"], name=name, mutable=True)
-    for name in (*_TIMES, "share.delivery.count.limit", "share.partition.max.record.locks")
+    for name in (
+        *_BOUNDED,
+        "streams.initial.rebalance.delay.ms",
+        "share.delivery.count.limit",
+        "share.partition.max.record.locks",
+    )
 } | {
     OFFSET_RESET: Setting(
         name=OFFSET_RESET,
@@ -74,9 +82,9 @@ class GroupConfigsChanged(Struct, frozen=True):
     settings: dict[str, str]
 
 
-def check_level(nodes: Nodes) -> None:
+def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
     """Older nodes know neither these settings nor the groups that they are for."""
-    if nodes.by_id and nodes.level < CONSUMER_GROUPS_LEVEL:
+    if nodes.by_id and nodes.level < level:
         raise RivvenError(
             "the new group protocol is available after `rivven cluster upgrade`",
             ErrorCode.UNSUPPORTED_VERSION,
@@ -108,14 +116,16 @@ class GroupConfigs:
         current, broker = self.by_group.get(command.group_id, {}), image.broker.static
         own = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
         for name, text in sorted(own.items() - current.items()):
+            if name.startswith("streams."):
+                check_level(image.of(Nodes), STREAMS_GROUPS_LEVEL)
             if name == OFFSET_RESET and text not in ("earliest", "latest") and duration_ms(text) is None:
                 raise InvalidConfig(f"{name}: use earliest, latest, or a duration such as by_duration:PT1H")
-            if name not in _TIMES:
+            if name not in _BOUNDED:
                 continue
             low, high = _bounds(name, broker)
             if not low <= int(text) <= high:
                 raise InvalidConfig(f"{name}: this broker allows {low} to {high}")
-        for heartbeat, session in ((HEARTBEAT, SESSION), (SHARE_HEARTBEAT, SHARE_SESSION)):
+        for heartbeat, session in _SESSIONS.items():
             if _value(own, heartbeat, broker) >= _value(own, session, broker):
                 raise InvalidConfig(f"{heartbeat} must be less than {session}")
         if own and not current and len(self.by_group) >= GROUPS_MAX:
@@ -136,6 +146,8 @@ class GroupConfigs:
 
 
 def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:
+    if name == STANDBYS:
+        return 0, broker["group.streams.max.standby.replicas"]
     kind, _, rest = name.partition(".")
     return broker[f"group.{kind}.min.{rest}"], broker[f"group.{kind}.max.{rest}"]
 
@@ -143,7 +155,7 @@ def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:
 def _value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
     if name not in own:
         return int(broker[f"group.{name}"])
-    if name not in _TIMES:
+    if name not in _BOUNDED:
         return int(own[name])
     low, high = _bounds(name, broker)  # They may have changed since the value was set.
     return max(low, min(int(own[name]), high))

@@ -23,6 +23,9 @@ TRANSACTIONS_LEVEL = 2
 CONSUMER_GROUPS_LEVEL = 2
 """From this level on, every node can coordinate groups of type `consumer`."""
 
+STREAMS_GROUPS_LEVEL = 3
+"""From this level on, every node can coordinate groups of type `streams`."""
+
 CLIENT_METRICS_LEVEL = 3
 """From this level on, every node understands subscriptions to the metrics of clients."""
 

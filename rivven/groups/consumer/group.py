@@ -9,16 +9,16 @@ from collections import Counter
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import Any, NamedTuple
-from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode
 from rivven.groups.commands import Partitions, Resolved, Subscription
 from rivven.groups.events import ConsumerStored, Key
 from rivven.groups.group import GroupState, Protocols
 
-Owned = Mapping[UUID, Mapping[int, int]]
+Owned = Mapping[Any, Mapping[int, int]]
 """Topic id -> partition -> the member's epoch when it got the partition (KIP-1251)."""
 
 
@@ -38,6 +38,10 @@ class Member(Struct, frozen=True):
     rebalance_timeout_ms: int = -1
     assignor: str | None = None
     classic: Classic | None = None
+
+    def succeeds(self, other: Member | None) -> bool:
+        """Whether it may take over what a former member with its instance id holds."""
+        return other is not None
 
     def wants_same(self, other: Member | None) -> bool:
         return other is not None and (self.subscription, self.assignor) == (
@@ -77,11 +81,16 @@ class Basis(NamedTuple):
     """What the targets were last computed from."""
 
     changes: int
-    topics_version: object
+    metadata_version: object
     sizes_hash: int
+    outline: Any = None
+    """What else the plan of a streams group has found."""
 
 
 class ConsumerGroup:
+    kind = "consumer"
+    event = ConsumerStored
+
     def __init__(self, group_id: str) -> None:
         self.group_id = group_id
         self.members: dict[str, Member] = {}
@@ -96,7 +105,7 @@ class ConsumerGroup:
         }
         self.instances: dict[str, set[str]] = {}
         """Instance id -> member ids. Only a replay can see more than one."""
-        self.holders: dict[UUID, Counter[int]] = {}
+        self.holders: dict[Any, Counter[int]] = {}
         self.stages: Counter[tuple[int, Progress]] = Counter()
         """How many members have each epoch and progress."""
         self.supporters: Counter[str] = Counter()
@@ -106,6 +115,8 @@ class ConsumerGroup:
         self.resolved: dict[str, Resolved] = {}
         self.duties: dict[str, int] = {}
         """By when a member must have revoked its partitions, or, if it is classic, have joined or synced."""
+        self.reports: dict[str, Any] = {}
+        """What the members of a streams group last said about their local state."""
         self.changes = 0
         """Rises with every change of members that could change the targets."""
         self.basis: Basis | None = None
@@ -138,6 +149,17 @@ class ConsumerGroup:
         """The assignor that most members ask for. The first of the offered ones wins a tie."""
         return max(offered, key=Counter(member.assignor for member in self.members.values()).__getitem__)
 
+    def metadata_version(self, image: MetadataImage) -> object:
+        """Differs whenever the metadata may ask for other targets."""
+        return image.topics_version
+
+    def key_of(self, topic: str, image: MetadataImage) -> object:
+        """The key that the topic's partitions have in an assignment."""
+        return image.topics[topic].topic_id if topic in image.topics else None
+
+    def subscription_of(self, member: Member) -> Subscription:
+        return member.subscription
+
     def subscribed_topics(self) -> frozenset[str] | None:
         """None while some member's pattern has not been matched since the group was loaded."""
         found = {resolved.topics for resolved in self.resolved.values()}
@@ -159,13 +181,13 @@ class ConsumerGroup:
 
     def events(self) -> list[ConsumerStored]:
         return [
-            ConsumerStored(self.group_id, key, member_id, value)
+            self.event(self.group_id, key, member_id, value)
             for key, values in self.stored.items()
             for member_id, value in values.items()
         ]
 
     def tombstones(self) -> list[ConsumerStored]:
-        return [ConsumerStored(self.group_id, e.key, e.member_id, None) for e in reversed(self.events())]
+        return [self.event(self.group_id, e.key, e.member_id, None) for e in reversed(self.events())]
 
     def apply(self, event: ConsumerStored) -> None:
         values, member_id, new = self.stored[event.key], event.member_id, event.value
@@ -182,6 +204,7 @@ class ConsumerGroup:
             if new is None:
                 self.resolved.pop(member_id, None)
                 self.duties.pop(member_id, None)
+                self.reports.pop(member_id, None)
 
     def resolve(self, member_id: str, resolved: Resolved) -> None:
         known, (names, pattern) = self.resolved.get(member_id), resolved.subscription

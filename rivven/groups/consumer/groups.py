@@ -1,4 +1,4 @@
-"""The groups of type `consumer` in one group machine. Their offsets stay with that machine."""
+"""The consumer and streams groups in one group machine. Their offsets stay with that machine."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.errors import ErrorCode
+from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import joining
 from rivven.groups.commands import (
     CommitOffsets,
     ConsumerHeartbeat,
+    DescribeStreams,
     Heartbeat,
     JoinGroup,
     JoinReply,
@@ -26,9 +27,13 @@ from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
 from rivven.groups.consumer.planning import Plan, SetTargets, outdated
 from rivven.groups.consumer.reconciling import held_since
 from rivven.groups.consumer.transition import MemberSeen, Transition, unknown_member
-from rivven.groups.events import ConsumerStored, Key
+from rivven.groups.events import ConsumerStored, Key, StreamsStored
 from rivven.groups.group import Group
 from rivven.groups.settings import GroupSettings
+from rivven.groups.streams import heartbeats as streams_heartbeats
+from rivven.groups.streams.commands import StreamsHeartbeat
+from rivven.groups.streams.group import StreamsGroup
+from rivven.groups.streams.planning import TaskPlan
 from rivven.machine.state_machine import Outcome
 from rivven.machine.timers import Timers
 
@@ -39,6 +44,7 @@ _LOADED = 0
 
 _REQUESTS: dict[type, Callable[[Transition, MemberRequest], Any]] = {
     ConsumerHeartbeat: heartbeats.heartbeat,
+    StreamsHeartbeat: streams_heartbeats.heartbeat,
     JoinGroup: classic_members.join,
     SyncGroup: classic_members.sync,
     Heartbeat: classic_members.heartbeat,
@@ -56,7 +62,7 @@ class ConsumerGroups:
 
     def apply(self, event: object) -> None:
         match event:
-            case MemberSeen(group_id, member_id, deadline, duty, resolved):
+            case MemberSeen(group_id, member_id, deadline, duty, resolved, report):
                 group = self._groups[group_id]
                 if member_id not in group.members:
                     return  # The join that upgraded the group has replaced this static member.
@@ -64,18 +70,31 @@ class ConsumerGroups:
                 group.duties.pop(member_id, None)
                 if duty is not None:
                     group.duties[member_id] = duty
+                if report is not None:
+                    group.reports[member_id] = report
                 if resolved is not None:
                     group.resolve(member_id, resolved)
-            case ConsumerStored(group_id, key, member_id, value):
-                group = self._groups[group_id] = self._groups.get(group_id) or ConsumerGroup(group_id)
-                group.apply(event)
-                if key is Key.MEMBER:
-                    self._timers.set((group_id, member_id), None if value is None else _LOADED)
-                if not any(group.stored.values()):
-                    del self._groups[group_id]
+            case ConsumerStored():
+                self._store(event)
             case SetTargets(group_id):
                 group = self._groups[group_id]
                 group.basis, group.revision = event.basis, event.revision
+
+    def _store(self, event: ConsumerStored) -> None:
+        group_id, group = event.group_id, self._groups.get(event.group_id)
+        if group is None or group.event is not type(event):
+            if event.value is None:
+                return
+            # A replay can meet a group of the other type, if compaction has just removed its tombstones.
+            for member_id in group.members if group else ():
+                self._timers.set((group_id, member_id), None)
+            kind = StreamsGroup if isinstance(event, StreamsStored) else ConsumerGroup
+            group = self._groups[group_id] = kind(group_id)
+        group.apply(event)
+        if event.key is Key.MEMBER:
+            self._timers.set((group_id, event.member_id), None if event.value is None else _LOADED)
+        if not any(group.stored.values()):
+            del self._groups[group_id]
 
     def request(
         self, request: MemberRequest, classic: Group | None, ticket: int | None, now_ms: int
@@ -83,7 +102,8 @@ class ConsumerGroups:
         """`classic` is the group of that name, if it is not of this type."""
         command = request.command
         group = self._groups.get(command.group_id)
-        transition = self._transition(group or ConsumerGroup(command.group_id), now_ms)
+        kind = StreamsGroup if isinstance(command, StreamsHeartbeat) else ConsumerGroup
+        transition = self._transition(group or kind(command.group_id), now_ms)
         if isinstance(command, ConsumerHeartbeat):
             heartbeats.check(command, self._settings)
             if group is None:
@@ -94,6 +114,10 @@ class ConsumerGroups:
                         [], ticket, Subscription(command.names or frozenset(), command.pattern or "")
                     )
                 migration.upgrade(transition, classic or Group(command.group_id))
+            elif type(group) is not kind:
+                raise RivvenError(f"the group is a {group.kind} group", ErrorCode.GROUP_ID_NOT_FOUND)
+        elif isinstance(command, JoinGroup) and isinstance(group, StreamsGroup) and group.members:
+            raise RivvenError("the group is a streams group", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         elif isinstance(command, JoinGroup) and not transition.group.members:
             if error := joining.check(command, None, self._settings):
                 return _outcome([], ticket, JoinReply(error, command.member_id))
@@ -104,9 +128,14 @@ class ConsumerGroups:
         return _outcome([transition], ticket, _REQUESTS[type(command)](transition, request))
 
     def decide(
-        self, command: LeaveGroup | PlanTargets | SetTargets, ticket: int | None, now_ms: int
+        self,
+        command: DescribeStreams | LeaveGroup | PlanTargets | SetTargets,
+        ticket: int | None,
+        now_ms: int,
     ) -> Outcome:
         group, image = self._groups.get(command.group_id), self._image()
+        if isinstance(command, DescribeStreams):
+            return _outcome([], ticket, group.describe() if isinstance(group, StreamsGroup) else None)
         if isinstance(command, SetTargets):
             current = group is not None and group.revision is command.follows
             return _outcome([self._set_targets(command, now_ms)] if current else [], ticket, None)
@@ -115,6 +144,8 @@ class ConsumerGroups:
             return _outcome([transition], ticket, classic_members.leave(transition, command))
         if group is None or not outdated(group, image):
             return _outcome([], ticket, None)
+        if isinstance(group, StreamsGroup):
+            return _outcome([], ticket, TaskPlan(group, image))
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
     def _set_targets(self, command: SetTargets, now_ms: int) -> Transition:
@@ -155,9 +186,9 @@ class ConsumerGroups:
             return ErrorCode.UNKNOWN_MEMBER_ID
         if plain and not member.classic and not command.knows_missing_groups:
             return ErrorCode.UNSUPPORTED_VERSION
-        now, topics = group.assignments[command.member_id], self._image().topics
+        now, image = group.assignments[command.member_id], self._image()
         held = (
-            offset.topic in topics and held_since(now, topics[offset.topic].topic_id, offset.partition, epoch)
+            held_since(now, group.key_of(offset.topic, image), offset.partition, epoch)
             for offset in command.offsets
         )
         if 0 < epoch <= now.epoch and (epoch == now.epoch or all(held)):

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, MemberRequest, Subscription, Unassigned
-from rivven.groups.consumer.group import Member, Progress
-from rivven.groups.consumer.reconciling import may_continue
+from rivven.groups.consumer.group import Assignment, Member, Progress
+from rivven.groups.consumer.reconciling import Available, may_continue
 from rivven.groups.consumer.transition import Transition, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
@@ -37,17 +37,25 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
 
 
 def heartbeat(transition: Transition, request: MemberRequest) -> HeartbeatReply | Subscription | Unassigned:
-    command, group = request.command, transition.group
-    member_id, member = command.member_id, _caller(transition, command)
+    command = request.command
+    member = caller(transition, command)
     if command.epoch < JOIN:
-        _leave(transition, command, member)
+        leave(transition, command, member)
         return HeartbeatReply(command.epoch)
-    if command.epoch != JOIN and not may_continue(group.assignments[member_id], command.epoch, command.owned):
-        raise RivvenError("give up all partitions and join again", ErrorCode.FENCED_MEMBER_EPOCH)
     member = _updated(member, command)
-    if first := transition.admit(request, member_id, member):
+    if first := transition.admit(request, command.member_id, member):
         return first
-    before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned)
+    now, tell = advance(transition, request, member)
+    interval_ms = transition.setting("heartbeat.interval.ms")
+    return HeartbeatReply(now.epoch, interval_ms, transition.shown(now) if tell else None)
+
+
+def advance(
+    transition: Transition, request: MemberRequest, member: Member, available: Available | None = None
+) -> tuple[Assignment, bool]:
+    """Move an admitted member towards its target. Returns its assignment, and whether it must be told."""
+    command, member_id, group = request.command, request.command.member_id, transition.group
+    before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned, available)
     duty = None
     if after.revoking:
         running = group.duties.get(member_id) if after is before else None
@@ -55,8 +63,7 @@ def heartbeat(transition: Transition, request: MemberRequest) -> HeartbeatReply 
     transition.renew(member_id, member, duty)
     changed = after is not before and after.assigned != before.assigned
     tell = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
-    interval_ms = transition.setting("consumer.heartbeat.interval.ms")
-    return HeartbeatReply(after.epoch, interval_ms, transition.shown(after) if tell else None)
+    return after, bool(tell)
 
 
 def _is_full(command: ConsumerHeartbeat) -> bool:
@@ -65,12 +72,15 @@ def _is_full(command: ConsumerHeartbeat) -> bool:
     return subscribes and command.rebalance_timeout_ms != -1 and command.owned is not None
 
 
-def _caller(transition: Transition, command: ConsumerHeartbeat) -> Member:
+def caller(transition: Transition, command: ConsumerHeartbeat) -> Member:
     group = transition.group
     if command.epoch != JOIN or command.member_id in group.members:
         member = transition.member(command.member_id, command.instance_id)
         if member.classic:
             raise unknown_member()
+        now = group.assignments[command.member_id]
+        if command.epoch > JOIN and not may_continue(now, command.epoch, command.owned):
+            raise RivvenError("give up all partitions and join again", ErrorCode.FENCED_MEMBER_EPOCH)
         return member if command.epoch != JOIN else Member(member.instance_id)
     owner = group.static_member(command.instance_id)
     # A classic member cannot say that it is away.
@@ -79,7 +89,7 @@ def _caller(transition: Transition, command: ConsumerHeartbeat) -> Member:
     return Member(command.instance_id)
 
 
-def _leave(transition: Transition, command: ConsumerHeartbeat, member: Member) -> None:
+def leave(transition: Transition, command: ConsumerHeartbeat, member: Member) -> None:
     if command.epoch == LEAVE:
         transition.remove([command.member_id])
         return

@@ -18,6 +18,8 @@ PLAIN_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-stick
 
 def upgrade(transition: Transition, old: classic.Group) -> None:
     """Fill the transition's new group from a classic one, which may be empty."""
+    if old.members and transition.group.kind != CONSUMER:
+        raise _stays("stop all its members first")
     if old.members and not transition.settings.upgrades:
         raise _stays("group.consumer.migration.policy forbids the change")
     if old.members and old.protocol_type != CONSUMER:

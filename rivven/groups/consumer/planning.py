@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from itertools import chain
 from uuid import UUID
 
@@ -30,14 +31,14 @@ class SetTargets(Struct, frozen=True):
 
 
 def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
-    return group.basis is None or group.basis[:2] != (group.changes, image.topics_version)
+    return group.basis is None or group.basis[:2] != (group.changes, group.metadata_version(image))
 
 
 class Plan:
     def __init__(self, group: ConsumerGroup, image: MetadataImage, assignor: str) -> None:
         self._group_id, self._revision = group.group_id, group.revision
-        self._assignor = ASSIGNORS[assignor]
-        self._view, self._version = image.view(), image.topics_version
+        self._assignor = assignor
+        self._view, self._version = image.view(), group.metadata_version(image)
         self._members, self._targets = group.members.copy(), group.targets.copy()
         self._resolved = group.resolved.copy()
         self._epoch, self._target_epoch = group.epoch, group.target.epoch
@@ -47,15 +48,24 @@ class Plan:
         # A static member keeps its place in this order when it comes back with a new id.
         ids = sorted(self._members, key=lambda member_id: self._members[member_id].instance_id or member_id)
         pools, sizes_hash = yield from self._pools(ids)
-        basis = Basis(self._changes, self._version, sizes_hash)
-        if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
-            return [self._part(self._epoch, {}, basis)]  # Only other topics have changed.
+        if unchanged := self._unchanged(sizes_hash):
+            return unchanged
         before = [self._targets.get(member_id, {}) for member_id in ids]
-        after = yield from self._assignor(pools, before)
+        after = yield from ASSIGNORS[self._assignor](pools, before)
+        basis = Basis(self._changes, self._version, sizes_hash)
+        return (yield from self._parts(zip(ids, after, strict=True), basis))
+
+    def _unchanged(self, sizes_hash: int) -> list[SetTargets]:
+        """The whole plan, if only topics have changed that the group does not use."""
+        if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
+            return [self._part(self._epoch, {}, self._basis._replace(metadata_version=self._version))]
+        return []
+
+    def _parts(self, targets: Iterable[tuple[str, Partitions]], basis: Basis) -> Steps[list[SetTargets]]:
         parts, epoch, size = [], self._epoch, 0
         changed: dict[str, Partitions] = {}
-        for member_id, old, new in zip(ids, before, after, strict=True):
-            if new != old:
+        for member_id, new in targets:
+            if new != self._targets.get(member_id, {}):
                 changed[member_id], epoch = new, max(epoch, self._target_epoch + 1)
                 size += 1 + len(new)
             if size >= TARGETS_AT_ONCE:

@@ -6,14 +6,18 @@ These rules alone keep a partition from having two owners. They hold for any tar
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 from uuid import UUID
 
 from rivven.groups.commands import Partitions
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, Owned, Progress
 
+Available = Callable[[Any, frozenset[int]], list[int]]
+"""Which of these partitions of a topic the member may take now."""
+
 
 def reconcile(
-    group: ConsumerGroup, member_id: str, reported: Partitions | None, visible: Callable[[UUID], bool]
+    group: ConsumerGroup, member_id: str, reported: Partitions | None, available: Available
 ) -> Assignment:
     """The member's next assignment. `reported` is what it says it owns, or None if it does not say."""
     now, epoch = group.assignments[member_id], group.target.epoch
@@ -37,7 +41,7 @@ def reconcile(
     progress = Progress.STABLE
     for topic_id, indexes in target.items():
         missing = indexes.difference(kept.get(topic_id, ()))
-        if missing and visible(topic_id) and (taken := free(group, now, topic_id, missing)):
+        if missing and (taken := available(topic_id, missing)):
             kept.setdefault(topic_id, {}).update(dict.fromkeys(taken, epoch))
             missing = missing.difference(taken)
         if missing:
@@ -53,7 +57,7 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
     )
 
 
-def free(group: ConsumerGroup, own: Assignment, topic_id: UUID, indexes: frozenset[int]) -> list[int]:
+def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
     """The partitions that no other member holds."""
     holders, revoked = group.holders.get(topic_id), own.revoking.get(topic_id, ())
     return sorted(index for index in indexes if not holders or holders[index] == int(index in revoked))
@@ -71,7 +75,7 @@ def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bo
     )
 
 
-def held_since(now: Assignment, topic_id: UUID, partition: int, epoch: int) -> bool:
+def held_since(now: Assignment, topic_id: object, partition: int, epoch: int) -> bool:
     """Whether the member has held the partition from that epoch until now."""
     return any(
         owned.get(topic_id, {}).get(partition, epoch + 1) <= epoch for owned in (now.assigned, now.revoking)

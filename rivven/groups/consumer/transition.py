@@ -19,8 +19,8 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRequest, Partitions, Resolved, Subscription, Unassigned
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member, TargetEpoch
 from rivven.groups.consumer.planning import outdated
-from rivven.groups.consumer.reconciling import reconcile
-from rivven.groups.events import ConsumerStored, Key
+from rivven.groups.consumer.reconciling import Available, free, reconcile
+from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings
 
 
@@ -32,6 +32,7 @@ class MemberSeen(Struct, frozen=True):
     deadline: int
     duty: int | None
     resolved: Resolved | None
+    report: Any = None
 
 
 class Transition:
@@ -48,13 +49,15 @@ class Transition:
         self.volatile: list[Any] = []
         self.replies: list[tuple[int, Any]] = []
         self.wakes: list[int] = []
+        self.report: Any = None
         self._resolved: Resolved | None = None
 
     def store(self, key: Key, value: Any, member_id: str = "") -> None:
         if self.group.stored[key].get(member_id) != value:
-            self.events.append(ConsumerStored(self.group.group_id, key, member_id, value))
+            self.events.append(self.group.event(self.group.group_id, key, member_id, value))
 
     def setting(self, name: str) -> int:
+        name = f"{self.group.kind}.{name}"
         return self.image.of(GroupConfigs).value(self.group.group_id, name, self.image.broker.static)
 
     def member(self, member_id: str, instance_id: str | None) -> Member:
@@ -73,20 +76,19 @@ class Transition:
         group, known = self.group, self.group.resolved.get(member_id)
         former_id = group.static_member(member.instance_id) or member_id
         former = group.members.get(former_id)
-        if former is None and len(group.members) >= self.settings.consumer_max_size:
+        settings, subscription = self.settings, group.subscription_of(member)
+        size_max = settings.streams_max_size if group.kind == "streams" else settings.consumer_max_size
+        if former is None and len(group.members) >= size_max:
             raise RivvenError("the group is full", ErrorCode.GROUP_MAX_SIZE_REACHED)
         resolved = self._resolved = request.resolved or known
-        if resolved is None or (resolved.rights, resolved.subscription) != (
-            request.rights,
-            member.subscription,
-        ):
-            return member.subscription
+        if resolved is None or (resolved.rights, resolved.subscription) != (request.rights, subscription):
+            return subscription
         if former_id != member_id:
             self._drop(former_id)
         self.store(Key.MEMBER, member, member_id)
         if member_id not in group.members:
             # A static member takes over the partitions of its former self.
-            inherited = group.assignments.get(former_id, Assignment())
+            inherited = group.assignments[former_id] if member.succeeds(former) else Assignment()
             self.store(Key.TARGET, group.targets.get(former_id), member_id)
             self.store(Key.ASSIGNMENT, replace(inherited, epoch=0, previous_epoch=0), member_id)
         if not member.wants_same(former):
@@ -97,8 +99,14 @@ class Transition:
             return Unassigned(request.command)
         return None
 
-    def reconcile(self, member_id: str, reported: Partitions | None) -> Assignment:
-        assignment = reconcile(self.group, member_id, reported, self._visible)
+    def reconcile(
+        self, member_id: str, reported: Partitions | None, available: Available | None = None
+    ) -> Assignment:
+        def unheld(topic_id: UUID, indexes: frozenset[int]) -> list[int]:
+            return free(self.group, own, topic_id, indexes) if self._visible(topic_id) else []
+
+        own = self.group.assignments[member_id]
+        assignment = reconcile(self.group, member_id, reported, available or unheld)
         self.store(Key.ASSIGNMENT, assignment, member_id)
         return assignment
 
@@ -113,9 +121,11 @@ class Transition:
 
     def renew(self, member_id: str, member: Member, duty: int | None) -> None:
         classic = member.classic
-        session_ms = classic.session_timeout_ms if classic else self.setting("consumer.session.timeout.ms")
+        session_ms = classic.session_timeout_ms if classic else self.setting("session.timeout.ms")
         deadline = self.now_ms + session_ms if duty is None else min(self.now_ms + session_ms, duty)
-        self.volatile.append(MemberSeen(self.group.group_id, member_id, deadline, duty, self._resolved))
+        self.volatile.append(
+            MemberSeen(self.group.group_id, member_id, deadline, duty, self._resolved, self.report)
+        )
         self.wakes.append(deadline)
 
     def remove(self, member_ids: Collection[str]) -> None:

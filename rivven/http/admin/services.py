@@ -13,6 +13,7 @@ from msgspec import Struct
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
+from rivven.groups.service import GroupCoordinator
 from rivven.identity.authenticator import Entropy
 from rivven.identity.services import AuthenticationServices
 from rivven.identity.sessions import Sessions
@@ -72,6 +73,7 @@ class AdminServices(Struct, frozen=True):
     roles: RoleDirectory
     sessions: Sessions
     transactions: Transactions
+    groups: GroupCoordinator
     authentication: AuthenticationServices
     tokens: TokenService
     scram_iterations: int

@@ -173,11 +173,11 @@ class GroupRoutes:
     async def _members(self, call: AdminRequest, group: Any, node: int) -> list[Any] | None:
         """None if they are refused, as they are when one reads a topic that the caller may not see."""
         names = [group.group_id]
-        key, request = (
-            (ApiKey.DESCRIBE_GROUPS, m.DescribeGroupsRequest(groups=names))
-            if group.group_type.lower() == "classic"
-            else (ApiKey.CONSUMER_GROUP_DESCRIBE, m.ConsumerGroupDescribeRequest(group_ids=names))
-        )
+        key, request = {
+            "classic": (ApiKey.DESCRIBE_GROUPS, m.DescribeGroupsRequest(groups=names)),
+            "consumer": (ApiKey.CONSUMER_GROUP_DESCRIBE, m.ConsumerGroupDescribeRequest(group_ids=names)),
+            "streams": (ApiKey.STREAMS_GROUP_DESCRIBE, m.StreamsGroupDescribeRequest(group_ids=names)),
+        }[group.group_type.lower()]
         (described,) = (await self._kafka.send(call, key, request, node)).groups
         return None if described.error_code else described.members
 

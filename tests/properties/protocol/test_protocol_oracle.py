@@ -25,7 +25,7 @@ FILLED = 8
 """Random instances of each (message, version): 2,900 round trips in about ten seconds."""
 
 
-NEWER_THAN_KIO = {(18, 5), (42, 3)}
+NEWER_THAN_KIO = {(18, 5), (42, 3), (88, 1), (89, 1)}
 
 
 def _oracle_class(layout: Layout) -> Any:
@@ -41,9 +41,9 @@ def _oracle_class(layout: Layout) -> Any:
 
 
 def _our_name(name: str, struct: type[Struct]) -> str:
-    """kio drops the unit of durations."""
+    """kio drops the unit of durations, and Kafka 4.4 has renamed one field."""
     names = {field.name for field in struct.__fields__}
-    return name if name in names else f"{name}_ms"
+    return next((each for each in (f"{name}_legacy", name) if each in names), f"{name}_ms")
 
 
 def _to_oracle(value: Any, annotation: Any, default: Any) -> Any:

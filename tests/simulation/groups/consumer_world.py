@@ -160,14 +160,20 @@ class World:
         members = self.members
         for client in self.clients:
             client.expelled |= client.id not in members
-        owned = [pair for client in self.clients if not client.expelled for pair in client.owned]
+        self.check_owners([client for client in self.clients if not client.expelled])
+
+    def new_client(self, instance):
+        return Client(self, instance)
+
+    def check_owners(self, clients):
+        owned = [pair for client in clients for pair in client.owned]
         assert len(owned) == len(set(owned)), "two owners"
 
     def disturb(self):
         luck, client = self.random.random(), self.random.choice(self.clients or [None])
         if client is None or luck < 0.8 / (len(self.clients) + 1):
             free = sorted({"i", "j"} - {each.instance for each in self.clients})
-            self.clients.append(Client(self, self.random.choice([None] * 6 + free)))
+            self.clients.append(self.new_client(self.random.choice([None] * 6 + free)))
         elif luck < 0.45:
             client.leaving = client.leaving or not client.classic or luck > 0.4
         elif luck < 0.48:
@@ -228,6 +234,8 @@ class World:
 
 
 class Client:
+    beat = c.ConsumerHeartbeat
+
     def __init__(self, world, instance):
         self.world, self.instance, self.speed = world, instance, 1
         self.classic = world.random.random() < world.classic_share
@@ -254,7 +262,7 @@ class Client:
                 if error.code not in (E.NOT_COORDINATOR, E.REBALANCE_IN_PROGRESS):
                     self.id, self.epoch, self.owned = "" if self.classic else self.id, 0, set()
         self.owned = set()
-        last = c.ConsumerHeartbeat("g", self.id, -2 if self.instance else -1, "", "", self.instance)
+        last = self.beat("g", self.id, -2 if self.instance else -1, "", "", self.instance)
         try:
             yield from self.world.submit(
                 c.LeaveGroup("g", ((self.id, None),)) if self.classic else c.MemberRequest(last, 0)
@@ -262,8 +270,15 @@ class Client:
         except RivvenError:
             return
 
+    def topic(self, key):
+        return NAMES[key]
+
+    def fields(self):
+        fields = {"rebalance_timeout_ms": TIMEOUT_MS, "names": self.names, "assignor": self.assignor}
+        return fields | {"pattern": "" if self.names else ".*"} if self.full else {}
+
     def take(self, assignment):
-        assert all(NAMES[topic_id] in PUBLIC for topic_id in assignment), "a hidden topic"
+        assert all(self.topic(key) in PUBLIC for key in assignment), "a hidden topic"
         if gone := self.owned - flat(assignment):
             self.given_up = self.epoch, min(gone)
         self.owned, self.expelled = flat(assignment), False
@@ -273,12 +288,11 @@ class Client:
         """The client takes its time to revoke, and sends heartbeats meanwhile."""
         if self.full:
             self.told = self.reported = None
-        fields = {"rebalance_timeout_ms": TIMEOUT_MS, "names": self.names, "assignor": self.assignor}
-        fields = fields | {"pattern": "" if self.names else ".*"} if self.full else {}
+        fields = self.fields()
         owned = None if self.reported == self.owned else nested(self.owned)
         self.full, self.reported = False, self.owned
         reply = yield from self.world.ask(
-            c.ConsumerHeartbeat("g", self.id, self.epoch, "", "", self.instance, owned=owned, **fields)
+            self.beat("g", self.id, self.epoch, "", "", self.instance, owned=owned, **fields)
         )
         self.told = self.told if reply.assignment is None else reply.assignment
         if self.told is not None and (flat(self.told) >= self.owned or self.world.random.random() < 0.5):
@@ -295,7 +309,7 @@ class Client:
                 for other in self.world.clients
                 if other is not self
             ):
-                offsets = (c.OffsetToCommit(NAMES[pair[0]], pair[1], 0, 0, ""),)
+                offsets = (c.OffsetToCommit(self.topic(pair[0]), pair[1], 0, 0, ""),)
                 commit = c.CommitOffsets("g", offsets, epoch, self.id, knows_missing_groups=True)
                 assert not self.world.machine.decide(commit, 0, self.world.now).events, "a late commit"
 
@@ -351,6 +365,19 @@ class Client:
             if not any((NAMES[topic_id], index, who) in claims for who in said if who != taker):
                 given[taker].add((topic_id, index))
         return tuple((who, embedded.write_assignment(nested(given[who]), self.world.image)) for who in said)
+
+
+def run(seeds, kind=World):
+    seen = Counter()
+    for seed in seeds:
+        print(f"seed {seed}")
+        world = kind(seed)
+        for _ in range(1_200):
+            world.step()
+        world.converge()
+        world.check_replay()
+        seen += world.seen
+    return seen
 
 
 def _check(code):

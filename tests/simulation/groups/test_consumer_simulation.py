@@ -1,31 +1,16 @@
 """Seeded histories of a group that migrates between the protocols. `consumer_world` says what must hold."""
 
-from collections import Counter
-
 import pytest
 
-from rivven.groups.consumer import groups, migration, planning, reconciling
+from rivven.groups.consumer import groups, migration, planning, reconciling, transition
 from rivven.groups.consumer.transition import Transition
 from rivven.groups.group import Group
-from tests.simulation.groups.consumer_world import World
+from tests.simulation.groups.consumer_world import run
 
 
 @pytest.fixture(autouse=True)
 def _plans_have_several_parts(monkeypatch):
     monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
-
-
-def run(seeds):
-    seen = Counter()
-    for seed in seeds:
-        print(f"seed {seed}")
-        world = World(seed)
-        for _ in range(1_200):
-            world.step()
-        world.converge()
-        world.check_replay()
-        seen += world.seen
-    return seen
 
 
 @pytest.mark.nightly_variants
@@ -36,7 +21,7 @@ def test_histories(first):
 
 
 RULES = {
-    "wait for the release": (reconciling, "free", lambda *given: sorted(given[-1]), "two owners"),
+    "wait for the release": (transition, "free", lambda *given: sorted(given[-1]), "two owners"),
     "revoke first": (reconciling, "still_owns", lambda *_: False, "two owners"),
     "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
     "hide topics": (Transition, "_visible", lambda *_: True, "a hidden topic"),

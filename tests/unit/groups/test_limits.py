@@ -122,7 +122,8 @@ def test_settings_come_by_their_kafka_names() -> None:
             "offsets.retention.check.interval.ms": 7,
             "group.consumer.max.size": 8,
             "group.share.max.size": 9,
+            "group.streams.max.size": 10,
             "group.consumer.assignors": ("range",),
             "group.consumer.migration.policy": "upgrade",
         }
-    ) == GroupSettings(1, 2, 3, 4, 5, 360_000, 7, 8, 9, ("range",), True, False)
+    ) == GroupSettings(1, 2, 3, 4, 5, 360_000, 7, 8, 9, 10, ("range",), True, False)

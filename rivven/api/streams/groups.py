@@ -1,0 +1,185 @@
+"""StreamsGroupHeartbeat (88) and StreamsGroupDescribe (89). Both need Describe on the topology's topics."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from rivven.api.consumer_groups import require_describe
+from rivven.api.context import RequestContext
+from rivven.api.group_members import Members
+from rivven.api.streams.internal_topics import InternalTopics
+from rivven.api.streams.reading import read_heartbeat
+from rivven.cluster.metadata.group_configs import check_level
+from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.commands import DescribeStreams
+from rivven.groups.consumer.assignors import Steps
+from rivven.groups.service import GroupCoordinator
+from rivven.groups.streams.commands import Host, Role, StreamsReply, Task
+from rivven.groups.streams.group import Description
+from rivven.groups.streams.topology import InternalTopic, Status, Topology, lay_out
+from rivven.protocol import messages as m
+from rivven.types import ResourceType
+
+TASK_OFFSET_INTERVAL_MS = 60_000
+NOT_STORED = 1
+"""The status of a topology's description (KIP-1331), which this broker does not ask for."""
+
+_Beat = m.StreamsGroupHeartbeatResponse
+_Described = m.StreamsGroupDescribeResponse
+
+
+class StreamsGroupHandlers:
+    def __init__(self, coordinator: GroupCoordinator, internal_topics: InternalTopics) -> None:
+        self._coordinator = coordinator
+        self._members = Members(coordinator)
+        self._internal_topics = internal_topics
+
+    async def heartbeat(self, context: RequestContext, request: Any) -> Any:
+        try:
+            check_level(self._coordinator.image().nodes, STREAMS_GROUPS_LEVEL)
+            command = await this_turn().through(read_heartbeat(context, request))
+            await require_describe(context, command.names or ())
+            reply: StreamsReply = await self._members.ask(context, command)
+        except RivvenError as error:
+            return _Beat(error_code=error.code, error_message=error.message)
+        hosts = None
+        if command.topology or reply.hosts_epoch != request.endpoint_information_epoch:
+            hosts = await this_turn().through(_hosts(reply.hosts))
+        if reply.missing:
+            attempt = await self._internal_topics.create(
+                context, command.group_id, reply.missing, reply.interval_ms
+            )
+            reply.statuses[Status.MISSING_INTERNAL_TOPICS] += f"; {attempt}"
+        return _Beat(
+            member_id=command.member_id,
+            member_epoch=reply.epoch,
+            heartbeat_interval_ms=reply.interval_ms,
+            task_offset_interval_ms=TASK_OFFSET_INTERVAL_MS,
+            status=[
+                _Beat.Status(status_code=code, status_detail=text) for code, text in reply.statuses.items()
+            ],
+            endpoint_information_epoch=reply.hosts_epoch,
+            partitions_by_user_endpoint=hosts,
+            **{} if reply.assignment is None else _tasks(_Beat.TaskIds, reply.assignment),
+        )
+
+    async def describe(self, context: RequestContext, request: Any) -> Any:
+        response, turn = _Described(), this_turn()
+        for group_id in dict.fromkeys(request.group_ids):
+            try:
+                entry = await self._describe(context, group_id)
+                if request.include_topology_description:
+                    entry.topology_description_status = NOT_STORED
+                if request.include_authorized_operations:
+                    entry.authorized_operations = context.access.authorized_operations(
+                        ResourceType.GROUP, group_id
+                    )
+            except RivvenError as error:
+                entry = _Described.DescribedGroup(
+                    error_code=error.code, error_message=error.message, group_id=group_id
+                )
+            response.groups.append(entry)
+            if turn.over():
+                await turn.next()
+        return response
+
+    async def _describe(self, context: RequestContext, group_id: str) -> Any:
+        group: Description | None = await self._coordinator.submit(DescribeStreams(group_id))
+        if group is None:
+            raise RivvenError("there is no such streams group", ErrorCode.GROUP_ID_NOT_FOUND)
+        await require_describe(context, group.topology.names())
+        layout = await this_turn().through(lay_out(group.topology, self._coordinator.image().view().topics))
+        return _Described.DescribedGroup(
+            group_id=group_id,
+            group_state=group.state,
+            group_epoch=group.epoch,
+            assignment_epoch=group.target_epoch,
+            topology=await this_turn().through(_topology(group.topology, layout.sizes)),
+            members=await this_turn().through(_members(group)),
+            assignor_name="sticky",
+        )
+
+
+def _tasks(kind: type, tasks: Mapping[Role, Collection[int]]) -> dict[str, Any]:
+    lists: dict[str, Any] = {"active_tasks": [], "standby_tasks": [], "warmup_tasks": []}
+    for (key, active), indexes in tasks.items():
+        entry = kind(subtopology_id=key, partitions=sorted(indexes))
+        lists["active_tasks" if active else "standby_tasks"].append(entry)
+    return lists
+
+
+def _hosts(hosts: tuple[Host, ...]) -> Steps[list[Any]]:
+    found = []
+    for (host, port), active, standby in hosts:
+        entry = _Beat.EndpointToPartitions(user_endpoint=_Beat.Endpoint(host=host, port=port))
+        for listed, topics in ((entry.active_partitions, active), (entry.standby_partitions, standby)):
+            for name, indexes in topics.items():
+                listed.append(_Beat.TopicPartition(topic=name, partitions=sorted(indexes)))
+                yield
+        found.append(entry)
+    return found
+
+
+def _topology(topology: Topology, sizes: Mapping[str, int]) -> Steps[Any]:
+    parts = []
+    for key, part in topology.parts.items():
+        entry = _Described.Subtopology(
+            subtopology_id=key,
+            source_topics=list(part.sources),
+            repartition_sink_topics=list(part.repartition_sinks),
+            state_changelog_topics=(yield from _topics(part.changelogs, sizes)),
+            repartition_source_topics=(yield from _topics(part.repartition_sources, sizes)),
+        )
+        parts.append(entry)
+    return _Described.Topology(epoch=topology.epoch, subtopologies=parts)
+
+
+def _topics(topics: tuple[InternalTopic, ...], sizes: Mapping[str, int]) -> Steps[list[Any]]:
+    found = []
+    for name, partitions, factor, configs in topics:
+        size, pairs = sizes.get(name, partitions), _pairs(configs)
+        found.append(
+            _Described.TopicInfo(name=name, partitions=size, replication_factor=factor, topic_configs=pairs)
+        )
+        yield
+    return found
+
+
+def _members(group: Description) -> Steps[list[Any]]:
+    found = []
+    for member_id, (member, now, target, offsets) in group.members.items():
+        entry = _Described.Member(
+            member_id=member_id,
+            member_epoch=now.epoch,
+            instance_id=member.instance_id,
+            rack_id=member.rack_id,
+            client_id=member.client_id,
+            client_host=member.client_host,
+            topology_epoch=member.topology_epoch,
+            process_id=member.process_id,
+            client_tags=_pairs(member.tags),
+            task_offsets=(yield from _offsets(offsets.reached)),
+            task_end_offsets=(yield from _offsets(offsets.ends)),
+            assignment=_Described.Assignment(**_tasks(_Described.TaskIds, now.assigned)),
+            target_assignment=_Described.Assignment(**_tasks(_Described.TaskIds, target)),
+        )
+        if member.endpoint:
+            entry.user_endpoint = _Described.Endpoint(host=member.endpoint[0], port=member.endpoint[1])
+        found.append(entry)
+        yield
+    return found
+
+
+def _offsets(offsets: Mapping[Task, int] | None) -> Steps[list[Any]]:
+    found = []
+    for (key, index), offset in (offsets or {}).items():
+        found.append(_Described.TaskOffset(subtopology_id=key, partition=index, offset=offset))
+        yield
+    return found
+
+
+def _pairs(pairs: tuple[tuple[str, str], ...]) -> list[Any]:
+    return [_Described.KeyValue(key=key, value=value) for key, value in pairs]

@@ -1,0 +1,145 @@
+"""Turns a StreamsGroupHeartbeat request into a command, and refuses one that is too large to keep."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.errors import InvalidRequest
+from rivven.groups.commands import Partitions
+from rivven.groups.consumer.assignors import Steps
+from rivven.groups.consumer.heartbeats import JOIN
+from rivven.groups.streams.commands import Role, StreamsHeartbeat, Task, TaskOffsets
+from rivven.groups.streams.topology import TASKS_MAX, InternalTopic, Subtopology, Topology, check, invalid
+
+SUBTOPOLOGIES_MAX = 500
+
+ENTRIES_MAX = 10_000
+"""How often a topology may name a topic, a setting of a topic, or a group of copartitioned topics."""
+
+TEXT_BYTES_MAX = 255
+"""The limit for ids, hosts, tags and settings. A group's id is part of each of its records."""
+
+TAGS_MAX = 32
+
+
+def read_heartbeat(context: RequestContext, request: Any) -> Steps[StreamsHeartbeat]:
+    joins, endpoint = request.member_epoch == JOIN, request.user_endpoint
+    if joins != (request.topology is not None) or (joins and not request.process_id):
+        raise InvalidRequest("a join needs a process id and a topology, and only a join has a topology")
+    if len(request.client_tags or ()) > TAGS_MAX:
+        raise InvalidRequest(f"a member has at most {TAGS_MAX} tags")
+    topology = (yield from _topology(request.topology)) if joins else None
+    reached = yield from _offsets(request.task_offsets)
+    ends = yield from _offsets(request.task_end_offsets)
+    return StreamsHeartbeat(
+        group_id=_text(request.group_id),
+        member_id=_text(request.member_id),
+        epoch=request.member_epoch,
+        client_id=context.client_id or "",
+        client_host=f"/{context.session.host}",
+        instance_id=request.instance_id,
+        rack_id=request.rack_id,
+        rebalance_timeout_ms=request.rebalance_timeout_ms,
+        names=topology.names() if topology else None,
+        owned=(yield from _owned(request)),
+        topology=topology,
+        process_id=request.process_id and _text(request.process_id),
+        endpoint=endpoint and (_text(endpoint.host), endpoint.port),
+        tags=None if request.client_tags is None else _pairs(request.client_tags),
+        offsets=TaskOffsets(reached, ends),
+        shutdown=request.shutdown_application,
+    )
+
+
+def _topology(sent: Any) -> Steps[Topology]:
+    """Everything is sorted, so that equal topologies compare as equal."""
+    if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
+        raise invalid(f"it has more than {SUBTOPOLOGIES_MAX} subtopologies")
+    parts, entries = {}, 0
+    for part in sorted(sent.subtopologies, key=lambda part: part.subtopology_id):
+        if part.source_topic_regex:
+            raise InvalidRequest("source topics by pattern need group.protocol=classic")
+        entries += len(part.source_topics) + len(part.repartition_sink_topics)
+        for topic in part.state_changelog_topics + part.repartition_source_topics:
+            entries += 1 + len(topic.topic_configs)
+            yield
+        for group in part.copartition_groups:
+            entries += 1 + len(group.source_topics) + len(group.repartition_source_topics)
+            yield
+        if entries > ENTRIES_MAX:
+            raise invalid(f"it has more than {ENTRIES_MAX} topics and settings")
+        if part.subtopology_id in parts:
+            raise invalid("two subtopologies have the same id")
+        parts[_text(part.subtopology_id)] = Subtopology(
+            tuple(sorted(part.source_topics)),
+            (yield from _internal(part.repartition_source_topics)),
+            tuple(sorted(part.repartition_sink_topics)),
+            (yield from _internal(part.state_changelog_topics)),
+            (yield from _copartitioned(part)),
+        )
+    topology = Topology(sent.epoch, parts)
+    yield from check(topology)
+    return topology
+
+
+def _internal(topics: list[Any]) -> Steps[tuple[InternalTopic, ...]]:
+    found = []
+    for each in topics:
+        found.append(
+            InternalTopic(each.name, each.partitions, each.replication_factor, _pairs(each.topic_configs))
+        )
+        yield
+    return tuple(sorted(found))
+
+
+def _copartitioned(part: Any) -> Steps[tuple[tuple[str, ...], ...]]:
+    sources = dict(enumerate(part.source_topics))
+    internal = dict(enumerate(topic.name for topic in part.repartition_source_topics))
+    found = []
+    for group in part.copartition_groups:
+        names = [sources.get(index, "") for index in group.source_topics]
+        names += [internal.get(index, "") for index in group.repartition_source_topics]
+        if group.source_topic_regex or not all(names):
+            raise invalid("a copartition group names a topic that its subtopology does not read")
+        found.append(tuple(sorted(set(names))))
+        yield
+    return tuple(sorted(found))
+
+
+def _owned(request: Any) -> Steps[Partitions | None]:
+    lists = request.active_tasks, request.standby_tasks, request.warmup_tasks
+    if lists == (None, None, None):
+        return None
+    if None in lists:
+        raise InvalidRequest("a member reports all three kinds of tasks, or none")
+    owned, count = dict[Role, list[int]](), 0
+    for active, entries in zip((True, False, False), lists, strict=True):
+        for entry in entries:
+            if (count := count + max(1, len(entry.partitions))) > TASKS_MAX:
+                raise InvalidRequest(f"a member has at most {TASKS_MAX} tasks")
+            owned.setdefault(Role(entry.subtopology_id, active), []).extend(entry.partitions)
+            yield
+    return {role: frozenset(indexes) for role, indexes in owned.items()}
+
+
+def _offsets(entries: list[Any] | None) -> Steps[dict[Task, int] | None]:
+    if entries is None:
+        return None
+    if len(entries) > TASKS_MAX:
+        raise InvalidRequest(f"a member has offsets of at most {TASKS_MAX} tasks")
+    offsets = {}
+    for entry in entries:
+        offsets[_text(entry.subtopology_id), entry.partition] = entry.offset
+        yield
+    return offsets
+
+
+def _pairs(entries: list[Any]) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted((_text(entry.key), _text(entry.value)) for entry in entries))
+
+
+def _text(text: str) -> str:
+    if len(text.encode()) > TEXT_BYTES_MAX:
+        raise InvalidRequest(f"an id, host, tag or setting has at most {TEXT_BYTES_MAX} bytes")
+    return text

@@ -1,0 +1,29 @@
+"""The rows of the API table for streams groups. The handlers check the topics of the topology."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.api.rules import Require, Split
+from rivven.api.table import Handler, Row
+from rivven.errors import ErrorCode
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import Operation, ResourceType
+
+
+def _failed(_request: Any, _version: int, code: ErrorCode) -> Any:
+    return m.StreamsGroupHeartbeatResponse(error_code=code)
+
+
+def _deny_group(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
+    response.groups.append(response.DescribedGroup(group_id=item, error_code=code))
+
+
+def streams_rows(handler: Handler) -> list[Row]:
+    read = Require(Operation.READ, ResourceType.GROUP, denied=_failed)
+    describe = Split(Operation.DESCRIBE, ResourceType.GROUP, deny=_deny_group)
+    return [
+        Row(ApiKey.STREAMS_GROUP_HEARTBEAT, (read,), handler),
+        Row(ApiKey.STREAMS_GROUP_DESCRIBE, (describe,), handler),
+    ]

@@ -1,0 +1,139 @@
+"""The assignor `sticky`. It gives all members the same number of active tasks, give or take one, and prefers
+those that have a task's state. No process gets a task twice. Given its own result, it changes nothing.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from rivven.groups.commands import Partitions
+from rivven.groups.consumer.assignors import Steps
+from rivven.groups.streams.commands import Role, Task
+
+
+class Candidate(NamedTuple):
+    process_id: str
+    before: Partitions
+    offsets: Mapping[Task, int]
+
+
+def sticky(
+    sizes: Mapping[str, int], stateful: Container[str], standbys: int, members: Sequence[Candidate]
+) -> Steps[list[Partitions]]:
+    if not members:
+        return []
+    placement = _Placement(sizes, members)
+    yield from placement.recall()
+    yield from placement.place_active()
+    yield from placement.place_standbys(stateful, standbys)
+    while (yield from placement.balance_standbys()):
+        pass
+    return (yield from placement.targets())
+
+
+class _Placement:
+    """A member is its position in the list of candidates."""
+
+    def __init__(self, sizes: Mapping[str, int], members: Sequence[Candidate]) -> None:
+        self._members = members
+        self._holders: dict[Task, list[int]] = {
+            (key, index): [] for key, size in sizes.items() for index in range(size)
+        }
+        """The first holder of a task is the active one."""
+        self._threads: defaultdict[str, list[int]] = defaultdict(list)
+        self._loads: list[tuple[int, int, int]] = []
+        """Tasks, rank within the process, member. The rank makes the processes take turns."""
+        for member, candidate in enumerate(members):
+            self._loads.append((0, len(self._threads[candidate.process_id]), member))
+            self._threads[candidate.process_id].append(member)
+        self._by_load = sorted(self._loads)
+        self._was_active: defaultdict[Task, list[int]] = defaultdict(list)
+        self._was_standby: defaultdict[Task, list[int]] = defaultdict(list)
+        self._on_disk: defaultdict[Task, dict[str, int]] = defaultdict(dict)
+
+    def recall(self) -> Steps[None]:
+        for member, (process_id, before, offsets) in enumerate(self._members):
+            for (key, active), indexes in before.items():
+                for index in indexes:
+                    (self._was_active if active else self._was_standby)[key, index].append(member)
+                    yield
+            for task, offset in offsets.items():
+                if task in self._holders:
+                    self._on_disk[task][process_id] = offset
+                yield
+
+    def place_active(self) -> Steps[None]:
+        each, extra = divmod(len(self._holders), len(self._members))
+        # In this order, a member that has too many tasks gives up some of each subtopology.
+        tasks = sorted(self._holders, key=lambda task: task[1])
+        for preferred in (self._was_active.__getitem__, self._was_standby.__getitem__, self._with_state):
+            for task in tasks:
+                for member in () if self._holders[task] else preferred(task):
+                    if (load := self._loads[member][0]) < each + bool(extra):
+                        extra -= load == each
+                        self._give(task, member)
+                        break
+                yield
+        for task, holders in self._holders.items():
+            if not holders:
+                self._give(task, self._idlest(holders))
+            yield
+
+    def place_standbys(self, stateful: Container[str], standbys: int) -> Steps[None]:
+        copies = min(1 + standbys, len(self._threads))
+        for task, holders in self._holders.items():
+            while task[0] in stateful and len(holders) < copies:
+                taken = {self._members[member].process_id for member in holders}
+                fitting = (m for m in self._with_state(task) if self._members[m].process_id not in taken)
+                self._give(task, next(fitting, self._idlest(holders)))
+            yield
+
+    def balance_standbys(self) -> Steps[bool]:
+        moved = False
+        for task, holders in self._holders.items():
+            for giver in holders[1:]:
+                taker = self._idlest([member for member in holders if member != giver])
+                if self._loads[giver][0] - self._loads[taker][0] > 1:
+                    holders.remove(giver)
+                    self._count(giver, -1)
+                    self._give(task, taker)
+                    moved = True
+            yield
+        return moved
+
+    def targets(self) -> Steps[list[Partitions]]:
+        lists: list[dict[Role, list[int]]] = [{} for _ in self._members]
+        for (key, index), holders in self._holders.items():
+            for member in holders:
+                lists[member].setdefault(Role(key, member == holders[0]), []).append(index)
+            yield
+        targets: list[Partitions] = []
+        for tasks in lists:
+            targets.append({role: frozenset(indexes) for role, indexes in tasks.items()})
+            yield
+        return targets
+
+    def _with_state(self, task: Task) -> Iterator[int]:
+        """The members whose process has state of the task, the most recent first."""
+        former, on_disk = self._was_active[task] + self._was_standby[task], self._on_disk[task]
+        yield from former
+        processes = [self._members[member].process_id for member in former]
+        for process_id in processes + sorted(on_disk, key=on_disk.__getitem__, reverse=True):
+            yield min(self._threads[process_id], key=self._loads.__getitem__)
+
+    def _idlest(self, holders: list[int]) -> int:
+        """The member with the fewest tasks outside the processes of these holders."""
+        taken = {self._members[member].process_id for member in holders}
+        return next(member for _, _, member in self._by_load if self._members[member].process_id not in taken)
+
+    def _give(self, task: Task, member: int) -> None:
+        self._holders[task].append(member)
+        self._count(member, 1)
+
+    def _count(self, member: int, step: int) -> None:
+        load, rank, _ = self._by_load.pop(bisect_left(self._by_load, self._loads[member]))
+        self._loads[member] = load + step, rank, member
+        insort(self._by_load, self._loads[member])

@@ -1,0 +1,60 @@
+"""What the members of a streams group send, and what they are told. Declarations only."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from rivven.groups.commands import ConsumerHeartbeat
+from rivven.groups.consumer.group import Owned
+from rivven.groups.streams.topology import InternalTopic, Status, Topology
+
+
+class Role(NamedTuple):
+    """Tasks are kept like partitions, with this in the place of the topic id."""
+
+    subtopology: str
+    active: bool
+
+
+Task = tuple[str, int]
+"""The id of a subtopology, and a partition."""
+
+
+class TaskOffsets(NamedTuple):
+    """How far the local state of each task has got, and where its changelogs end."""
+
+    reached: Mapping[Task, int] | None = None
+    ends: Mapping[Task, int] | None = None
+
+
+class StreamsHeartbeat(ConsumerHeartbeat, frozen=True):
+    """A join has a `topology`, and all its topics as `names`."""
+
+    topology: Topology | None = None
+    process_id: str | None = None
+    endpoint: tuple[str, int] | None = None
+    tags: tuple[tuple[str, str], ...] | None = None
+    offsets: TaskOffsets = TaskOffsets()
+    shutdown: bool = False
+
+
+class Host(NamedTuple):
+    """Where interactive queries find the state that belongs to these partitions."""
+
+    endpoint: tuple[str, int]
+    active: dict[str, list[int]]
+    standby: dict[str, list[int]]
+
+
+class StreamsReply(Struct, frozen=True):
+    epoch: int
+    interval_ms: int = 0
+    assignment: Owned | None = None
+    statuses: dict[Status, str] = {}
+    missing: tuple[InternalTopic, ...] = ()
+    """The topics to create in the member's name."""
+    hosts_epoch: int = 0
+    hosts: tuple[Host, ...] = ()

@@ -1,0 +1,104 @@
+"""A group of type `streams`. It adds a topology to the members, targets and assignments of its base."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from rivven.cluster.metadata.group_configs import STANDBYS, GroupConfigs
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.groups.commands import Partitions, Subscription
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member
+from rivven.groups.events import ConsumerStored, Key, StreamsStored
+from rivven.groups.group import GroupState
+from rivven.groups.streams.commands import Role, TaskOffsets
+from rivven.groups.streams.topology import Topology
+
+
+class StreamsMember(Member, frozen=True, omit_defaults=True):
+    """One thread of an application. The threads of a process share their local state."""
+
+    process_id: str = ""
+    topology_epoch: int = 0
+    endpoint: tuple[str, int] | None = None
+    tags: tuple[tuple[str, str], ...] = ()
+
+    def succeeds(self, other: Member | None) -> bool:
+        return (
+            isinstance(other, StreamsMember)
+            and self.process_id == other.process_id
+            and self.topology_epoch == other.topology_epoch
+        )
+
+    def wants_same(self, other: Member | None) -> bool:
+        return isinstance(other, StreamsMember) and self.succeeds(other) and self.endpoint == other.endpoint
+
+
+class Run(NamedTuple):
+    """The time from an application's first member to its last."""
+
+    assign_from_ms: int = 0
+    shutdown_by: str = ""
+
+
+class Description(NamedTuple):
+    state: GroupState
+    epoch: int
+    target_epoch: int
+    topology: Topology
+    members: dict[str, tuple[StreamsMember, Assignment, Partitions, TaskOffsets]]
+
+
+class StreamsGroup(ConsumerGroup):
+    kind = "streams"
+    event = StreamsStored
+    members: dict[str, StreamsMember]  # type: ignore[assignment]
+
+    def __init__(self, group_id: str) -> None:
+        super().__init__(group_id)
+        self.stored |= {Key.TOPOLOGY: {}, Key.RUN: {}}
+        self.topology = Topology(0, {})
+        self._readers: dict[str, str] = {}
+        self._subscription = Subscription()
+
+    @property
+    def run(self) -> Run:
+        run: Run = self.stored[Key.RUN].get("", Run())
+        return run
+
+    @property
+    def state(self) -> GroupState:
+        return GroupState.NOT_READY if self.members and not any(self.targets.values()) else super().state
+
+    def describe(self) -> Description:
+        members = {
+            key: (
+                member,
+                self.assignments[key],
+                self.targets.get(key, {}),
+                self.reports.get(key, TaskOffsets()),
+            )
+            for key, member in self.members.items()
+        }
+        return Description(self.state, self.epoch, self.target.epoch, self.topology, members)
+
+    def standbys(self, image: MetadataImage) -> int:
+        return image.of(GroupConfigs).value(self.group_id, STANDBYS, image.broker.static)
+
+    def metadata_version(self, image: MetadataImage) -> object:
+        return image.topics_version, self.standbys(image)
+
+    def key_of(self, topic: str, image: MetadataImage) -> object:
+        return Role(self._readers[topic], True) if topic in self._readers else None
+
+    def subscription_of(self, member: Member) -> Subscription:
+        return self._subscription
+
+    def subscribed_topics(self) -> frozenset[str]:
+        return frozenset(self._readers if self.members else ())
+
+    def apply(self, event: ConsumerStored) -> None:
+        super().apply(event)
+        if event.key is Key.TOPOLOGY and event.value is not None:
+            self.topology = event.value
+            self._readers, self._subscription = self.topology.readers(), Subscription(self.topology.names())
+            self.basis, self.revision = None, object()  # A plan that is under way has the former topology.

@@ -1,0 +1,116 @@
+"""StreamsGroupHeartbeat. Epochs, sessions and revocation are those of `consumer/heartbeats`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import cache
+
+from msgspec.structs import replace
+
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.groups.commands import MemberRequest, Subscription, Unassigned
+from rivven.groups.consumer import heartbeats
+from rivven.groups.consumer.heartbeats import AWAY, JOIN
+from rivven.groups.consumer.reconciling import Available, free
+from rivven.groups.consumer.transition import Transition
+from rivven.groups.events import Key
+from rivven.groups.streams.commands import Role, StreamsHeartbeat, StreamsReply, TaskOffsets
+from rivven.groups.streams.group import Run, StreamsGroup, StreamsMember
+from rivven.groups.streams.topology import Status
+
+
+def heartbeat(transition: Transition, request: MemberRequest) -> StreamsReply | Subscription | Unassigned:
+    command, group = request.command, transition.group
+    assert isinstance(group, StreamsGroup)
+    known = heartbeats.caller(transition, command)
+    if request.resolved and request.resolved.topics != request.resolved.subscription.names:
+        raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    running, run = any(epoch != AWAY for epoch, _ in group.stages), group.run
+    if command.epoch == JOIN and not running:
+        if command.topology != group.topology:
+            transition.remove(list(group.members))
+            transition.store(Key.TOPOLOGY, command.topology)
+            return Unassigned(command)
+        delay_ms = 0 if group.members else transition.setting("initial.rebalance.delay.ms")
+        run = Run(delay_ms and transition.now_ms + delay_ms)
+    if command.shutdown and not run.shutdown_by:
+        run = run._replace(shutdown_by=command.member_id)
+    if command.epoch < JOIN:
+        transition.store(Key.RUN, run)
+        heartbeats.leave(transition, command, known)
+        return StreamsReply(command.epoch)
+    member = _updated(group, command, known.instance_id)
+    reported = zip(group.reports.get(command.member_id, TaskOffsets()), command.offsets, strict=True)
+    transition.report = TaskOffsets(*(old if new is None else new for old, new in reported))
+    first = transition.admit(request, command.member_id, member)
+    if not isinstance(first, Subscription):
+        transition.store(Key.RUN, run)
+    return first or _answer(transition, group, request, run)
+
+
+def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | None) -> StreamsMember:
+    member = known = group.members.get(command.member_id)
+    if topology := command.topology:
+        if topology.epoch >= group.topology.epoch and topology != group.topology:
+            raise RivvenError(
+                "the group runs another topology; stop all its members first",
+                ErrorCode.STREAMS_INVALID_TOPOLOGY_EPOCH,
+            )
+        member = StreamsMember(instance_id, topology_epoch=topology.epoch)
+    assert member is not None
+    timeout_ms = command.rebalance_timeout_ms
+    member = replace(
+        member,
+        rack_id=command.rack_id or member.rack_id,
+        client_id=command.client_id,
+        client_host=command.client_host,
+        rebalance_timeout_ms=member.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
+        process_id=command.process_id or member.process_id,
+        endpoint=command.endpoint or member.endpoint,
+        tags=member.tags if command.tags is None else command.tags,
+    )
+    if known and not member.succeeds(known):
+        raise InvalidRequest("a member cannot change its process or its topology")
+    return member
+
+
+def _answer(
+    transition: Transition, group: StreamsGroup, request: MemberRequest, run: Run
+) -> StreamsReply | Unassigned:
+    if group.basis is None:
+        return Unassigned(request.command)
+    member_id, (layout, hosts) = request.command.member_id, group.basis.outline
+    member, statuses, missing = group.members[member_id], layout.problem.copy(), layout.missing
+    if stale := member.topology_epoch < group.topology.epoch:
+        # Nothing may be created in its name, because it has not asked for these topics.
+        statuses[Status.STALE_TOPOLOGY], missing = f"the topology has epoch {group.topology.epoch}", ()
+    if delayed := transition.now_ms < run.assign_from_ms:
+        statuses[Status.ASSIGNMENT_DELAYED] = "the group waits for more members"
+    if run.shutdown_by:
+        statuses[Status.SHUTDOWN_APPLICATION] = f"member {run.shutdown_by} has asked all members to stop"
+    available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
+    now, tell = heartbeats.advance(transition, request, member, available)
+    tell |= request.command.owned is not None  # This is all that a client repeats after a lost answer.
+    interval_ms, assigned = transition.setting("heartbeat.interval.ms"), now.assigned if tell else None
+    return StreamsReply(now.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
+
+
+def _available(group: StreamsGroup, member_id: str) -> Available:
+    """A task is active on one member only. A process has it only once, because it locks its directory."""
+
+    @cache
+    def locked() -> dict[str, set[int]]:
+        tasks, process_id = defaultdict[str, set[int]](set), group.members[member_id].process_id
+        for other, now in group.assignments.items():
+            if other != member_id and group.members[other].process_id == process_id:
+                for role, indexes in (*now.assigned.items(), *now.revoking.items()):
+                    tasks[role.subtopology].update(indexes)
+        return tasks
+
+    def available(role: Role, indexes: frozenset[int]) -> list[int]:
+        own, indexes = group.assignments[member_id], indexes - locked()[role.subtopology]
+        if own.epoch == group.target.epoch:  # It keeps its other role, even if the next target is known.
+            indexes = indexes.difference(own.assigned.get(Role(role.subtopology, not role.active), ()))
+        return free(group, own, role, indexes) if role.active else sorted(indexes)
+
+    return available

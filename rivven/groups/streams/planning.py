@@ -1,0 +1,65 @@
+"""Computes the targets of a streams group outside the machine, and what all its members are told."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.groups.commands import Partitions
+from rivven.groups.consumer.assignors import Steps
+from rivven.groups.consumer.group import Basis
+from rivven.groups.consumer.planning import Plan, SetTargets
+from rivven.groups.streams.assignor import Candidate, sticky
+from rivven.groups.streams.commands import Host, TaskOffsets
+from rivven.groups.streams.group import StreamsGroup
+from rivven.groups.streams.topology import Layout, lay_out
+
+
+class Outline(NamedTuple):
+    layout: Layout
+    hosts: tuple[Host, ...]
+
+
+class TaskPlan(Plan):
+    def __init__(self, group: StreamsGroup, image: MetadataImage) -> None:
+        super().__init__(group, image, "sticky")
+        self._topology, self._standbys = group.topology, group.standbys(image)
+        self._threads, self._reports = group.members.copy(), group.reports.copy()
+        # Until the first task has started, only the state on the members' disks is worth keeping.
+        self._kept = self._targets if group.holders else {}
+
+    def steps(self) -> Steps[list[SetTargets]]:
+        layout = yield from lay_out(self._topology, self._view.topics)
+        sizes_hash = hash((self._standbys, *layout.sizes.values(), *layout.problem.values(), layout.missing))
+        if unchanged := self._unchanged(sizes_hash):
+            return unchanged
+        candidates = {
+            key: Candidate(
+                member.process_id,
+                self._kept.get(key, {}),
+                self._reports.get(key, TaskOffsets()).reached or {},
+            )
+            for key, member in sorted(self._threads.items())
+            if member.topology_epoch == self._topology.epoch
+        }
+        stateful = {key for key, part in self._topology.parts.items() if part.changelogs}
+        placed = yield from sticky(layout.tasks, stateful, self._standbys, list(candidates.values()))
+        targets = dict(zip(candidates, placed, strict=True))
+        hosts = yield from self._hosts(layout, targets)
+        if self._basis and self._basis.outline.hosts != hosts:  # Members get the hosts once in each epoch.
+            self._epoch = max(self._epoch, self._target_epoch + 1)
+        basis = Basis(self._changes, self._version, sizes_hash, Outline(layout, hosts))
+        return (yield from self._parts(((key, targets.get(key, {})) for key in self._threads), basis))
+
+    def _hosts(self, layout: Layout, targets: dict[str, Partitions]) -> Steps[tuple[Host, ...]]:
+        """One entry for each endpoint, because older clients keep only the last of several."""
+        hosts: dict[tuple[str, int], Host] = {}
+        for member_id, target in targets.items():
+            if endpoint := self._threads[member_id].endpoint:
+                host = hosts.setdefault(endpoint, Host(endpoint, {}, {}))
+                for (key, active), indexes in target.items():
+                    for name in self._topology.parts[key].inputs:
+                        if present := sorted(index for index in indexes if index < layout.sizes[name]):
+                            (host.active if active else host.standby).setdefault(name, []).extend(present)
+                        yield
+        return tuple(hosts.values())

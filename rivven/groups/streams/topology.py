@@ -1,0 +1,168 @@
+"""What a Kafka Streams application reads and writes, and the tasks and internal topics that follow."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import ErrorCode, RivvenError
+from rivven.groups.consumer.assignors import Steps
+
+TASKS_MAX = 10_000
+NAMES_SHOWN = 5
+
+
+class Status(IntEnum):
+    """What a member is told about its group, with Kafka's codes."""
+
+    STALE_TOPOLOGY = 0
+    MISSING_SOURCE_TOPICS = 1
+    INCORRECTLY_PARTITIONED_TOPICS = 2
+    MISSING_INTERNAL_TOPICS = 3
+    SHUTDOWN_APPLICATION = 4
+    ASSIGNMENT_DELAYED = 5
+
+
+class InternalTopic(NamedTuple):
+    """The broker chooses the numbers that are 0."""
+
+    name: str
+    partitions: int = 0
+    replication_factor: int = 0
+    configs: tuple[tuple[str, str], ...] = ()
+
+
+class Subtopology(NamedTuple):
+    """It has one task for each partition of its largest input."""
+
+    sources: tuple[str, ...] = ()
+    repartition_sources: tuple[InternalTopic, ...] = ()
+    repartition_sinks: tuple[str, ...] = ()
+    changelogs: tuple[InternalTopic, ...] = ()
+    copartitioned: tuple[tuple[str, ...], ...] = ()
+
+    @property
+    def inputs(self) -> list[str]:
+        return [*self.sources, *(topic.name for topic in self.repartition_sources)]
+
+    @property
+    def names(self) -> list[str]:
+        return [*self.inputs, *self.repartition_sinks, *(topic.name for topic in self.changelogs)]
+
+
+class Topology(NamedTuple):
+    epoch: int
+    parts: dict[str, Subtopology]
+
+    def names(self) -> frozenset[str]:
+        return frozenset(name for part in self.parts.values() for name in part.names)
+
+    def readers(self) -> dict[str, str]:
+        """Topic -> the id of the subtopology that reads it."""
+        return {name: key for key, part in self.parts.items() for name in part.inputs}
+
+
+class Layout(Struct, frozen=True):
+    """A topology together with the topics that exist. It has no tasks while it has a problem."""
+
+    sizes: dict[str, int] = {}
+    tasks: dict[str, int] = {}
+    problem: dict[Status, str] = {}
+    missing: tuple[InternalTopic, ...] = ()
+
+
+def invalid(reason: str) -> RivvenError:
+    return RivvenError(f"the topology is not valid: {reason}", ErrorCode.STREAMS_INVALID_TOPOLOGY)
+
+
+def check(topology: Topology) -> Steps[None]:
+    """Refuse a topology that could not run, whichever topics exist."""
+    parts, readers = topology.parts.values(), topology.readers()
+    if not parts or not all(part.inputs for part in parts):
+        raise invalid("it is empty, or a subtopology reads nothing")
+    if len(readers) < sum(len(part.inputs) for part in parts):
+        raise invalid("a topic is read twice")
+    for part in parts:
+        for name in part.names:
+            if problem := name_problem(name) or (name in RESERVED_TOPICS and f"{name} belongs to the broker"):
+                raise invalid(problem)
+            yield
+        if any(topic.partitions for topic in part.changelogs):
+            raise invalid("a changelog topic states its number of partitions")
+        if any(topic.partitions < 0 for topic in part.repartition_sources):
+            raise invalid("a number of partitions is negative")
+    sizes = yield from _input_sizes(topology, {name: 1 for part in parts for name in part.sources})
+    if unwritten := [name for name in readers if name not in sizes]:
+        raise invalid(f"no records can reach {_some(unwritten)}")
+
+
+def lay_out(topology: Topology, topics: Mapping[str, Topic]) -> Steps[Layout]:
+    names = [name for part in topology.parts.values() for name in part.sources]
+    if absent := [name for name in names if name not in topics]:
+        return Layout(problem={Status.MISSING_SOURCE_TOPICS: f"source topics are missing: {_some(absent)}"})
+    sources = {name: topics[name].partitions for name in names}
+    sizes = yield from _input_sizes(topology, sources)
+    tasks, internal = {}, {}
+    for key, part in topology.parts.items():
+        if unequal := _copartition(part, sizes):
+            return _mismatch(f"these topics need the same number of partitions: {_some(unequal)}")
+        tasks[key] = max(sizes[name] for name in part.inputs)
+        internal.update({topic.name: topic for topic in part.repartition_sources})
+        yield
+    inputs = set(sizes)
+    for key, part in topology.parts.items():
+        for topic in part.changelogs:
+            if topic.name not in inputs:  # A table may use its source as its changelog.
+                internal[topic.name], sizes[topic.name] = topic, max(tasks[key], sizes.get(topic.name, 0))
+    if sum(tasks.values()) > TASKS_MAX:
+        return _mismatch(f"the partitions make more than {TASKS_MAX} tasks")
+    missing = []
+    for name, topic in internal.items():
+        if name not in topics:
+            missing.append(topic._replace(partitions=sizes[name]))
+        elif topics[name].partitions != sizes[name]:
+            return _mismatch(f"{name} has {topics[name].partitions} partitions, but needs {sizes[name]}")
+        yield
+    if missing:
+        text = f"internal topics are missing: {_some([topic.name for topic in missing])}"
+        return Layout(sizes, {}, {Status.MISSING_INTERNAL_TOPICS: text}, tuple(missing))
+    return Layout(sizes, tasks)
+
+
+def _input_sizes(topology: Topology, sources: dict[str, int]) -> Steps[dict[str, int]]:
+    """A repartition topic without a stated size is as large as the largest input of its writers."""
+    readers, unvisited, sizes = topology.readers(), topology.parts.copy(), sources.copy()
+    for part in topology.parts.values():
+        sizes.update({topic.name: topic.partitions for topic in part.repartition_sources if topic.partitions})
+    for first in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        reached = [first]
+        while reached:
+            for name in unvisited.pop(readers[reached.pop()], Subtopology()).repartition_sinks:
+                if name in readers and name not in sizes:
+                    sizes[name] = sizes[first]
+                    reached.append(name)
+            yield
+    return sizes
+
+
+def _copartition(part: Subtopology, sizes: dict[str, int]) -> list[str]:
+    """Resize the repartition topics that are joined with others. Returns topics that still differ."""
+    flexible = {topic.name for topic in part.repartition_sources if not topic.partitions}
+    for names in part.copartitioned:
+        size = max((sizes[name] for name in set(names) - flexible or names), default=0)
+        sizes.update(dict.fromkeys(flexible.intersection(names), size))
+    return next((list(names) for names in part.copartitioned if len(set(map(sizes.get, names))) > 1), [])
+
+
+def _mismatch(text: str) -> Layout:
+    return Layout(problem={Status.INCORRECTLY_PARTITIONED_TOPICS: text})
+
+
+def _some(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more

@@ -1,0 +1,134 @@
+"""Seeded histories of a streams group, with the faults of `consumer_world`.
+
+No task is ever active on two members, or open twice in one process. In the end every task has its copies.
+"""
+
+import random
+from collections import Counter
+
+import pytest
+
+from rivven.cluster.metadata.group_configs import STANDBYS, GroupConfigsChanged
+from rivven.groups.consumer import groups, planning, reconciling
+from rivven.groups.streams import heartbeats
+from rivven.groups.streams.assignor import Candidate, sticky
+from rivven.groups.streams.commands import Role, StreamsHeartbeat
+from rivven.groups.streams.topology import InternalTopic, Subtopology, Topology
+from tests.simulation.groups.consumer_world import (
+    PUBLIC,
+    TIMEOUT_MS,
+    Client,
+    World,
+    finish,
+    flat,
+    nested,
+    run,
+)
+
+# A subtopology is named like its source. That is also its changelog, so the topic may grow.
+TOPOLOGY = Topology(0, {name: Subtopology((name,), changelogs=(InternalTopic(name),)) for name in "abc"})
+
+
+class Application(World):
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.classic_share = 0
+        while not self.image.topics.keys() >= PUBLIC:
+            self.grow()
+
+    def new_client(self, instance):
+        return Thread(self, instance)
+
+    def check_owners(self, clients):
+        held = [(client.process, *pair) for client in clients for pair in client.owned]
+        active = [(role, index) for _, role, index in held if role.active]
+        assert len(active) == len(set(active)), "two owners"
+        assert len(held) == len({(own, role.subtopology, index) for own, role, index in held}), "open twice"
+        self.seen["standbys"] += len(held) - len(active)
+
+    def converged(self):
+        if {client.id for client in self.clients} != set(self.members) or not self.clients:
+            return not (self.clients or self.members)
+        tasks, processes = len(self.partitions(PUBLIC)), {client.process for client in self.clients}
+        standbys = min(self.consumers.standbys(self.image), len(processes) - 1)
+        roles = Counter(role.active for client in self.clients for role, _ in client.owned)
+        return (roles[True], roles[False], self.consumers.state) == (tasks, tasks * standbys, "Stable")
+
+
+class Thread(Client):
+    beat = StreamsHeartbeat
+
+    def __init__(self, world, instance):
+        super().__init__(world, instance)
+        self.process = world.random.choice("pqr")
+
+    def subscribe(self):
+        self.world.image.apply(GroupConfigsChanged("g", {STANDBYS: self.world.random.choice("012")}))
+        self.full = True
+
+    def fields(self):
+        joining = {"names": PUBLIC, "topology": TOPOLOGY, "process_id": self.process}
+        return {} if self.epoch else joining | {"rebalance_timeout_ms": TIMEOUT_MS}
+
+    def topic(self, key):
+        return key.subtopology
+
+    def commit_late(self):
+        if self.given_up and self.given_up[1][0].active:
+            super().commit_late()
+
+
+@pytest.fixture(autouse=True)
+def _plans_have_several_parts(monkeypatch):
+    monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("first", range(0, 300, 15))
+def test_histories(first):
+    seen = run(range(first, first + 15), Application)
+    assert min(seen["standbys"], seen["partitions"]) > 1_000, seen
+
+
+RULES = {
+    "wait for the release": (heartbeats, "free", lambda *given: sorted(given[-1]), "two owners"),
+    "revoke first": (reconciling, "still_owns", lambda *_: False, "two owners|open twice"),
+    "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
+}
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rule", RULES)
+def test_a_rule_that_is_switched_off_is_missed(monkeypatch, rule):
+    owner, name, instead, complaint = RULES[rule]
+    monkeypatch.setattr(owner, name, instead)
+    with pytest.raises(AssertionError, match=complaint):
+        run(range(2_000), Application)
+
+
+def test_the_assignor_is_even_and_moves_only_a_newcomers_share():
+    luck = random.Random(1)
+
+    def assigned(sizes, standbys, members):
+        return [
+            each._replace(before=new)
+            for each, new in zip(members, finish(sticky(sizes, "a", standbys, members)), strict=True)
+        ]
+
+    def active(member):
+        return {pair for pair in flat(member.before) if pair[0].active}
+
+    for _ in range(60):
+        terms, before = ({key: luck.randint(1, 12) for key in "ab"}, luck.randrange(3)), []
+        for _ in range(7):
+            after = assigned(*terms, [*before, Candidate(luck.choice("pqrs"), {}, {})])
+            loads = [len(active(each)) for each in after]
+            assert max(loads) - min(loads) <= 1 and assigned(*terms, after) == after
+            assert all(active(new) <= active(old) for old, new in zip(before, after, strict=False))
+            assert not any(Role("b", False) in each.before for each in after)
+            before = after
+
+
+def test_a_standby_takes_over():
+    members = [Candidate(str(index), nested({(Role("a", False), index)}), {}) for index in (2, 0, 1)]
+    assert finish(sticky({"a": 3}, "a", 0, members)) == [{Role("a", True): {index}} for index in (2, 0, 1)]
