@@ -73,7 +73,8 @@ class ConsumerGroupHandlers:
         if reply.assignment is not None:
             topics = [
                 _Beat.TopicPartitions(topic_id=key, partitions=indexes)
-                for key, indexes in reply.assignment.items()
+                async for some in this_turn().slices(reply.assignment.items())
+                for key, indexes in some
             ]
             response.assignment = _Beat.Assignment(topic_partitions=topics)
         return response

@@ -6,8 +6,9 @@ from typing import Any
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import matching_names, visible_names
+from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
-from rivven.groups.commands import MemberRequest, Refused, Resolved, Subscription, Unassigned
+from rivven.groups.commands import MemberRequest, Refused, Resolved, Subscription, Unassigned, Unprepared
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.subscription import interned
 from rivven.shards.service import CoordinatorUnavailable
@@ -32,8 +33,11 @@ class Members:
         access, coordinator = context.access, self._coordinator
         rights = access.subject, access.version, context.now_ms // RIGHTS_MS
         shard, resolved, assigned = coordinator.shard_of(command.group_id), None, False
+        prepared = None
         for _ in range(ROUNDS_MAX):
-            request = MemberRequest(command, rights, resolved, assigned, coordinator.writable(shard))
+            request = MemberRequest(
+                command, rights, resolved, assigned, coordinator.writable(shard), prepared
+            )
             reply = await coordinator.submit_to(shard, request)
             if isinstance(reply, Subscription):
                 names = reply.names.union(await self._matching(reply.pattern))
@@ -42,6 +46,8 @@ class Members:
             elif isinstance(reply, Unassigned):
                 await coordinator.assign(command.group_id)
                 command, assigned = reply.command, True
+            elif isinstance(reply, Unprepared):
+                prepared = await this_turn().through(reply.steps)
             elif isinstance(reply, Refused):
                 raise RivvenError(reply.message, reply.error)
             else:

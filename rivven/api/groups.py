@@ -356,7 +356,8 @@ class GroupAdminHandlers:
         response, turn = m.DeleteGroupsResponse(), this_turn()
         for group_id in request.groups_names:
             try:
-                error = await self._coordinator.submit(DeleteGroup(group_id))
+                while (error := await self._coordinator.submit(DeleteGroup(group_id))) is None:
+                    turn.again()
             except RivvenError as failure:
                 error = failure.code
             response.results.append(_Deleted(group_id=group_id, error_code=error))

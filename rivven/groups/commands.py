@@ -7,7 +7,7 @@ exception.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -140,7 +140,7 @@ class MemberRequest(Struct, frozen=True):
     """A JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat for a group of either type.
 
     The machine leaves long work to the caller, who then asks again. It replies with a `Subscription` to have
-    it resolved, and with `Unassigned` to have the targets computed.
+    it resolved, with `Unassigned` to have the targets computed, and with `Unprepared` for other steps.
     """
 
     command: Any
@@ -150,6 +150,7 @@ class MemberRequest(Struct, frozen=True):
     assigned: bool = False
     writable: bool = True
     """False while the journal would refuse a write, which would reset every group of the machine."""
+    prepared: Any = None
 
 
 class ShareRequest(Struct, frozen=True):
@@ -170,6 +171,17 @@ class Refused(Struct, frozen=True):
 class Unassigned(Struct, frozen=True):
     command: Any
     """What to ask afterwards."""
+
+
+class Unprepared(Struct, frozen=True):
+    steps: Generator[None, None, Any]
+    """Their result is `prepared` in the next request."""
+
+
+class Reshuffle(Struct, frozen=True):
+    """For tests of clients: the members of a group that the broker assigns revoke all, and get it again."""
+
+    group_id: str
 
 
 class PlanTargets(Struct, frozen=True):
@@ -216,7 +228,7 @@ class DeleteOffsets(Struct, frozen=True):
 
 
 class DeleteGroup(Struct, frozen=True):
-    """Answered with an `ErrorCode`."""
+    """Answered with an `ErrorCode`, or with None if a part is deleted and the command must be repeated."""
 
     group_id: str
 

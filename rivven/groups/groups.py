@@ -402,6 +402,8 @@ class GroupMachine:
             return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY:
             return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+        if group_id in self.share_groups and (surplus := self.share_groups[group_id].surplus()):
+            return _answer(ticket, None, events=tuple(surplus))
         events: list[DurableEvent] = [
             OffsetRemoved(group_id, topic, partition)
             for topic, partitions in self.offsets_of(group_id).items()

@@ -20,7 +20,7 @@ from typing import Any
 from rivven.app.broker import Broker
 from rivven.config.models import Config
 from rivven.errors import RivvenError
-from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup
+from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup, Reshuffle
 from rivven.groups.group import GroupState
 from rivven.identity.token_service import TokenTerms
 from rivven.testing.certificates import show_ending, show_lasting
@@ -152,12 +152,15 @@ class SteeredBroker(Broker):
         return {"cut": sum(listener.cut() for listener in listeners)}
 
     async def _rebalance(self, group: str) -> dict[str, Any]:
-        """Somebody joins, and leaves before anybody has noticed: the members have to agree anew."""
+        """In a classic group somebody joins and leaves at once, so the members have to agree anew."""
         groups = self._groups
         assert groups is not None
+        if (assigned := groups.consumer_group(group)) and assigned.members:
+            await groups.submit(Reshuffle(group))
+            return {}
         found: GroupDescription | None = await groups.submit(DescribeGroup(group))
         if found is None or not found.members:
-            raise Refused(f"the group {group!r} has no members that use the classic protocol")
+            raise Refused(f"the group {group!r} has no members, or is a share group")
         if found.state is not GroupState.STABLE:  # they are at it already
             return {}
         fresh_id = str(uuid.uuid4())

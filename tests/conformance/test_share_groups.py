@@ -45,6 +45,39 @@ def queue(client, *values, name=None, **settings):
     return name, Sharer(client, name), Sharer(client, name)
 
 
+def test_acquired_ranges_follow_the_batch_size(admin):
+    name = admin.create_topic()
+    assert configure(admin, name, auto_offset_reset="earliest") == 0
+    for _ in range(5):
+        admin.produced(name, b"a", b"b")
+    member = Sharer(admin, name)
+    assert len(member.wait(batch_size=3)) == 10
+    ranges = member.answer.responses[0].partitions[0].acquired_records
+    assert [(each.first_offset, each.last_offset) for each in ranges] == [(0, 3), (4, 7), (8, 9)]
+
+
+def test_partitions_with_many_ranges_are_all_answered(admin):
+    name, both = admin.create_topic(partitions=2), {"partitions": (0, 1)}
+    assert configure(admin, name, auto_offset_reset="earliest") == 0
+    for index in (0, 1):
+        admin.produced(name, *[b"a", b"b"] * 1_000, partition=index)
+    member = Sharer(admin, name)
+    assert len(member.wait(max_records=4_000, **both)) == 4_000
+    assert (
+        member.fetch((0, 1_999, *[ACCEPT, RELEASE] * 1_000), max_records=4_000, **both) == [(b"b", 2)] * 2_000
+    )
+
+
+def test_a_group_with_a_huge_name_is_deleted_in_parts(admin):
+    name, group, kind = admin.create_topic(partitions=40), "g" * 32_000, m.AlterShareGroupOffsetsRequest
+    topic = kind.Topic(topic_name=name, partitions=[kind.Partition(partition_index=n) for n in range(40)])
+    assert worst(ask(admin, kind(group_id=group, topics=[topic]))) == 0
+    kind = m.DescribeShareGroupOffsetsRequest
+    (found,) = ask(admin, kind(groups=[kind.Group(group_id=group, topics=None)])).groups
+    assert len(found.topics[0].partitions) == 40
+    assert (worst(ask(admin, m.DeleteGroupsRequest(groups_names=[group]))), listed(admin, group)) == (0, None)
+
+
 def test_each_record_has_one_holder_and_its_own_fate(admin):
     _, one, two = queue(admin, b"a", b"b", b"c", b"d", b"e", delivery_count_limit=2)
     assert one.wait(max_records=4, share_acquire_mode=1) == [(b"a", 1), (b"b", 1), (b"c", 1), (b"d", 1)]

@@ -265,15 +265,16 @@ def test_the_disk_is_full(broker: Broker) -> None:
     assert produced(broker, retries=0) is None
 
 
-def test_a_group_shares_its_partitions_anew(broker: Broker) -> None:
+@pytest.mark.parametrize("protocol", [{"heartbeat.interval.ms": 100}, {"group.protocol": "consumer"}])
+def test_a_group_shares_its_partitions_anew(broker: Broker, protocol: dict[str, object]) -> None:
     with pytest.raises(ValueError, match="the group 'billing' has no members"):
         broker.rebalance("billing")
     told: list[str] = []
-    consumer = Consumer(
-        {**broker.settings_for("confluent"), "group.id": "billing", "heartbeat.interval.ms": 100}
-    )
+    consumer = Consumer({**broker.settings_for("confluent"), "group.id": "billing", **protocol})
     consumer.subscribe(
-        ["t"], on_assign=lambda *_: told.append("assigned"), on_revoke=lambda *_: told.append("revoked")
+        ["t"],
+        on_assign=lambda _, given: given and told.append("assigned"),
+        on_revoke=lambda *_: told.append("revoked"),
     )
     until(lambda: (consumer.poll(0.05), told)[1])
     broker.rebalance("billing")

@@ -203,9 +203,11 @@ class Acquisition:
                     answer.response.AcquiredRecords(
                         first_offset=run.first, last_offset=run.end - 1, delivery_count=run.deliveries
                     )
-                    for run in runs
+                    for run in finds[place].split(runs, 0 if command.exact else request.batch_size)
                 ]
                 self.sent[name] = self.sent.get(name, 0) + len(entry.records)
                 session.served.add(place)
                 if place in session.places:
                     session.places[place] = session.places.pop(place)
+                if this_turn().over():
+                    await this_turn().next()

@@ -12,7 +12,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, name_fits
 from rivven.groups.share.commands import Describe, Place, SetWindows
 from rivven.groups.share.delivery import Window, current
-from rivven.groups.share.groups import terms_of
+from rivven.groups.share.groups import terms_of, windows_at_once
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -94,10 +94,16 @@ async def alter(relay: Relay, _context: RequestContext, request: Any) -> Any:
     ):  # Every record's key repeats the name.
         return _Altered(error_code=ErrorCode.INVALID_REQUEST, error_message="too many partitions at once")
     try:
-        await relay.ask_here(request.group_id, SetWindows(windows))
+        await _set(relay, request.group_id, windows)
     except RivvenError as error:
         return _Altered(error_code=error.code, error_message=error.message)
     return response
+
+
+async def _set(relay: Relay, group_id: str, windows: dict[Place, Window | None]) -> None:
+    items, count = list(windows.items()), windows_at_once(group_id)
+    for first in range(0, len(items) or 1, count):
+        await relay.ask_here(group_id, SetWindows(dict(items[first : first + count])))
 
 
 async def delete(relay: Relay, _context: RequestContext, request: Any) -> Any:
@@ -113,9 +119,7 @@ async def delete(relay: Relay, _context: RequestContext, request: Any) -> Any:
             else:
                 entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 entry.error_message = "the group has no offsets of this topic"
-        await relay.ask_here(
-            request.group_id, SetWindows({place: None for place in windows if place[0] in chosen})
-        )
+        await _set(relay, request.group_id, {place: None for place in windows if place[0] in chosen})
     except RivvenError as error:
         return _Deleted(error_code=error.code, error_message=error.message)
     return response

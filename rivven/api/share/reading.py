@@ -35,6 +35,17 @@ class Found(NamedTuple):
             if (at := bisect_right(ends, span.first)) < len(runs) and runs[at].first < span.end
         )
 
+    def split(self, runs: Sequence[Run], records: int) -> list[Run]:
+        """The runs, cut where a batch begins after at least so many records."""
+        starts, parts = [span.first for span in self.offer.batches], []
+        for run in runs:
+            for start in starts[bisect_right(starts, run.first) : bisect_right(starts, run.end - 1)]:
+                if 0 < records <= start - run.first:
+                    parts.append(run._replace(end=start))
+                    run = run._replace(first=start)
+            parts.append(run)
+        return parts
+
 
 class Reading(NamedTuple):
     """How one group reads."""

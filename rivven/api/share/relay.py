@@ -19,7 +19,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import Refused, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import Acknowledge, Acquire, Look, Place, Position
-from rivven.groups.share.delivery import Run
+from rivven.groups.share.delivery import Run, size
 from rivven.shards.service import CoordinatorUnavailable
 
 CALL_SECONDS = 6.0
@@ -38,6 +38,18 @@ _REPLIES: dict[type, Any] = {
 }
 
 
+def _rest(command: Any, reply: Any) -> _Question | None:
+    """The command for the places that the machine has left out, if there are any."""
+    match command:
+        case Look(member_id, places) if len(reply) < len(places):
+            return Look(member_id, places[len(reply) :])
+        case Acknowledge(member_id, spans, closing) if len(reply) < len(spans):
+            return Acknowledge(member_id, spans[len(reply) :], closing)
+        case Acquire(member_id, offers, wanted, exact) if len(reply) < len(offers):
+            return Acquire(member_id, offers[len(reply) :], wanted - sum(map(size, reply)), exact)
+    return None
+
+
 class Relay:
     """A single node has no `links`. Failures are raised as RivvenError."""
 
@@ -52,6 +64,14 @@ class Relay:
 
     async def ask_here(self, group_id: str, command: Any) -> Any:
         """The reply of the group's coordinator, which must be this node."""
+        reply = part = await self._submit(group_id, command)
+        while command := _rest(command, part):
+            await this_turn().next()
+            part = await self._submit(group_id, command)
+            reply = reply + part
+        return reply
+
+    async def _submit(self, group_id: str, command: Any) -> Any:
         check_level(self.image().nodes)
         shard = self._groups.shard_of(group_id)
         reply = await self._groups.submit_to(

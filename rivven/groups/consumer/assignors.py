@@ -17,6 +17,16 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 
 
+def finish(steps: Steps[T]) -> T:
+    """Take all steps without a pause."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as ended:
+            value: T = ended.value
+            return value
+
+
 class Pool(NamedTuple):
     """Topics that have the same subscribers. A member is its position in the list of targets."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from enum import IntEnum
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -60,7 +61,7 @@ class Progress(IntEnum):
     """It waits for partitions that others still hold."""
 
 
-class Assignment(Struct, frozen=True):
+class Assignment(Struct, frozen=True, dict=True):
     """What a member holds now. Nobody else gets a partition that is in `assigned` or `revoking`."""
 
     epoch: int = 0
@@ -68,6 +69,20 @@ class Assignment(Struct, frozen=True):
     progress: Progress = Progress.STABLE
     assigned: Owned = {}
     revoking: Owned = {}
+
+    @cached_property
+    def held(self) -> frozenset[tuple[object, int]]:
+        return frozenset(
+            (hashed(key), index)
+            for owned in (self.assigned, self.revoking)
+            for key, indexes in owned.items()
+            for index in indexes
+        )
+
+
+def hashed(topic_id: object) -> object:
+    """A key that is quick to look up. The hash of a UUID is a call in Python."""
+    return getattr(topic_id, "int", topic_id)
 
 
 class TargetEpoch(NamedTuple):
@@ -105,7 +120,7 @@ class ConsumerGroup:
         }
         self.instances: dict[str, set[str]] = {}
         """Instance id -> member ids. Only a replay can see more than one."""
-        self.holders: dict[Any, Counter[int]] = {}
+        self.holders: Counter[tuple[object, int]] = Counter()
         self.stages: Counter[tuple[int, Progress]] = Counter()
         """How many members have each epoch and progress."""
         self.supporters: Counter[str] = Counter()
@@ -117,6 +132,8 @@ class ConsumerGroup:
         """By when a member must have revoked its partitions, or, if it is classic, have joined or synced."""
         self.reports: dict[str, Any] = {}
         """What the members of a streams group last said about their local state."""
+        self.reshuffled = 0
+        """On their way to this epoch, the members give up all that they hold."""
         self.changes = 0
         """Rises with every change of members that could change the targets."""
         self.basis: Basis | None = None
@@ -227,19 +244,13 @@ class ConsumerGroup:
                 _count(self.supporters, name, step)
 
     def _index_assignment(self, old: Assignment | None, new: Assignment | None) -> None:
-        same = old and new and (old.assigned, old.revoking) == (new.assigned, new.revoking)
         for assignment, step in ((new, 1), (old, -1)):
-            if assignment is None:
-                continue
-            _count(self.stages, (assignment.epoch, assignment.progress), step)
-            if same:
-                continue
-            for topic_id, partitions in (*assignment.assigned.items(), *assignment.revoking.items()):
-                holders = self.holders.pop(topic_id, None) or Counter()
-                for partition in partitions:
-                    _count(holders, partition, step)
-                if holders:
-                    self.holders[topic_id] = holders
+            if assignment is not None:
+                _count(self.stages, (assignment.epoch, assignment.progress), step)
+        before, after = old.held if old else frozenset(), new.held if new else frozenset()
+        self.holders.update(after - before)
+        for partition in before - after:
+            _count(self.holders, partition, -1)
 
 
 def _count(counter: Counter[Any], key: object, step: int) -> None:

@@ -18,6 +18,7 @@ from rivven.groups.commands import (
     LeaveGroup,
     MemberRequest,
     PlanTargets,
+    Reshuffle,
     Subscription,
     SyncGroup,
     Unassigned,
@@ -76,6 +77,9 @@ class ConsumerGroups:
                     group.resolve(member_id, resolved)
             case ConsumerStored():
                 self._store(event)
+            case Reshuffle(group_id):
+                group = self._groups[group_id]
+                group.reshuffled, group.changes = group.epoch, group.changes + 1
             case SetTargets(group_id):
                 group = self._groups[group_id]
                 group.basis, group.revision = event.basis, event.revision
@@ -129,7 +133,7 @@ class ConsumerGroups:
 
     def decide(
         self,
-        command: DescribeStreams | LeaveGroup | PlanTargets | SetTargets,
+        command: DescribeStreams | LeaveGroup | PlanTargets | Reshuffle | SetTargets,
         ticket: int | None,
         now_ms: int,
     ) -> Outcome:
@@ -142,6 +146,11 @@ class ConsumerGroups:
         if isinstance(command, LeaveGroup):
             transition = self._transition(self._groups[command.group_id], now_ms)
             return _outcome([transition], ticket, classic_members.leave(transition, command))
+        if isinstance(command, Reshuffle) and group is not None:
+            transition = self._transition(group, now_ms)
+            transition.store(Key.EPOCH, group.epoch + 1)
+            transition.volatile.append(command)
+            return _outcome([transition], ticket, None)
         if group is None or not outdated(group, image):
             return _outcome([], ticket, None)
         if isinstance(group, StreamsGroup):

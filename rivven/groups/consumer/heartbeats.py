@@ -5,15 +5,25 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, MemberRequest, Subscription, Unassigned
-from rivven.groups.consumer.group import Assignment, Member, Progress
-from rivven.groups.consumer.reconciling import Available, may_continue
+from rivven.groups.commands import (
+    ConsumerHeartbeat,
+    HeartbeatReply,
+    MemberRequest,
+    Subscription,
+    Unassigned,
+    Unprepared,
+)
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member, Progress
+from rivven.groups.consumer.reconciling import Available, may_continue, settled
 from rivven.groups.consumer.transition import Transition, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
 
 JOIN, LEAVE, AWAY = 0, -1, -2
 """Epochs with a meaning. A static member that is away keeps its partitions until its session ends."""
+
+TOPICS_AT_ONCE = 1_000
+"""A member with more topics in its assignment and target is reconciled outside the machine."""
 
 
 def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
@@ -36,7 +46,9 @@ def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
         )
 
 
-def heartbeat(transition: Transition, request: MemberRequest) -> HeartbeatReply | Subscription | Unassigned:
+def heartbeat(
+    transition: Transition, request: MemberRequest
+) -> HeartbeatReply | Subscription | Unassigned | Unprepared:
     command = request.command
     member = caller(transition, command)
     if command.epoch < JOIN:
@@ -45,6 +57,9 @@ def heartbeat(transition: Transition, request: MemberRequest) -> HeartbeatReply 
     member = _updated(member, command)
     if first := transition.admit(request, command.member_id, member):
         return first
+    if request.prepared is None and _is_long(transition.group, request):
+        return Unprepared(transition.prepare(command.member_id, command.owned))
+    transition.prepared = request.prepared
     now, tell = advance(transition, request, member)
     interval_ms = transition.setting("heartbeat.interval.ms")
     return HeartbeatReply(now.epoch, interval_ms, transition.shown(now) if tell else None)
@@ -64,6 +79,14 @@ def advance(
     changed = after is not before and after.assigned != before.assigned
     tell = changed or _is_full(command) or request.resolved or command.epoch != before.epoch
     return after, bool(tell)
+
+
+def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
+    command = request.command
+    now, target = group.assignments[command.member_id], group.targets.get(command.member_id, ())
+    if len(now.assigned) + len(now.revoking) + len(target) <= TOPICS_AT_ONCE:
+        return False
+    return not settled(now, group.target.epoch) or request.resolved is not None or command.owned is not None
 
 
 def _is_full(command: ConsumerHeartbeat) -> bool:

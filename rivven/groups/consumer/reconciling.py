@@ -10,7 +10,8 @@ from typing import Any
 from uuid import UUID
 
 from rivven.groups.commands import Partitions
-from rivven.groups.consumer.group import Assignment, ConsumerGroup, Owned, Progress
+from rivven.groups.consumer.assignors import Steps
+from rivven.groups.consumer.group import Assignment, ConsumerGroup, Owned, Progress, hashed
 
 Available = Callable[[Any, frozenset[int]], list[int]]
 """Which of these partitions of a topic the member may take now."""
@@ -18,25 +19,42 @@ Available = Callable[[Any, frozenset[int]], list[int]]
 
 def reconcile(
     group: ConsumerGroup, member_id: str, reported: Partitions | None, available: Available
-) -> Assignment:
+) -> Steps[Assignment]:
     """The member's next assignment. `reported` is what it says it owns, or None if it does not say."""
-    now, epoch = group.assignments[member_id], group.target.epoch
-    if (now.epoch == epoch and now.progress is Progress.STABLE) or still_owns(reported, now.revoking):
+    now, epoch, target = group.assignments[member_id], group.target.epoch, group.targets.get(member_id, {})
+    keeps = {} if now.epoch < group.reshuffled <= epoch else target
+    return _steps(now, epoch, keeps, target, reported, available)
+
+
+def settled(now: Assignment, epoch: int) -> bool:
+    return now.epoch == epoch and now.progress is Progress.STABLE
+
+
+def _steps(
+    now: Assignment,
+    epoch: int,
+    keeps: Partitions,
+    target: Partitions,
+    reported: Partitions | None,
+    available: Available,
+) -> Steps[Assignment]:
+    if settled(now, epoch) or still_owns(reported, now.revoking):
         return now
-    target = group.targets.get(member_id, {})
     kept: dict[UUID, dict[int, int]] = {}
     revoking: dict[UUID, dict[int, int]] = {}
     for topic_id, partitions in now.assigned.items():
         # Partitions are taken away only on the way to a new epoch, which fences later commits for them.
-        wanted = target.get(topic_id, ()) if now.epoch < epoch else partitions
+        wanted = keeps.get(topic_id, ()) if now.epoch < epoch else partitions
         if staying := {index: since for index, since in partitions.items() if index in wanted}:
             kept[topic_id] = staying
         if len(staying) < len(partitions):
             revoking[topic_id] = {index: since for index, since in partitions.items() if index not in wanted}
+        yield
     if still_owns(reported, revoking):
         # The epoch stays, so what the member revoked before is not fenced yet and cannot be given to others.
         for topic_id, partitions in now.revoking.items():
             revoking.setdefault(topic_id, {}).update(partitions)
+            yield
         return Assignment(now.epoch, now.previous_epoch, Progress.UNREVOKED, kept, revoking)
     progress = Progress.STABLE
     for topic_id, indexes in target.items():
@@ -46,6 +64,7 @@ def reconcile(
             missing = missing.difference(taken)
         if missing:
             progress = Progress.UNRELEASED
+        yield
     return Assignment(epoch, now.previous_epoch if now.epoch == epoch else now.epoch, progress, kept)
 
 
@@ -59,8 +78,8 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
 
 def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
     """The partitions that no other member holds."""
-    holders, revoked = group.holders.get(topic_id), own.revoking.get(topic_id, ())
-    return sorted(index for index in indexes if not holders or holders[index] == int(index in revoked))
+    key, revoked = hashed(topic_id), own.revoking.get(topic_id, ())
+    return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in revoked))
 
 
 def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bool:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Collection
 from typing import Any
 
-from rivven.groups.commands import Subscription
+from rivven.groups.commands import Partitions, Subscription
 from rivven.groups.consumer.group import Assignment, Classic, Member, Owned, Progress, TargetEpoch
 from rivven.groups.events import ConsumerStored, Key
 from rivven.groups.subscription import interned
 from rivven.machine.state_machine import JournalRecord
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.messages import consumer_records as r
+from rivven.protocol.primitives import uvarint
 
 _Member = r.ConsumerGroupMemberMetadataValue
 _Target = r.ConsumerGroupTargetAssignmentMemberValue
 _Assignment = r.ConsumerGroupCurrentMemberAssignmentValue
+
+_NO_TAGS, _ONLY_TAG_0 = b"\0", b"\1\0"
 
 _LAYOUTS = {
     Key.EPOCH: ("ConsumerGroupKey", r.ConsumerGroupMetadataValue),
@@ -29,9 +34,16 @@ def encode(event: ConsumerStored) -> JournalRecord:
     key_layout, layout = _LAYOUTS[event.key]
     names = r.ConsumerGroupMemberKey(group_id=event.group_id, member_id=event.member_id)
     key = event.key.to_bytes(2) + write_data(key_layout, 0, names)
-    if event.value is None:
+    if (value := event.value) is None:
         return JournalRecord(key, None)
-    return JournalRecord(key, bytes(2) + write_data(layout.__name__, 0, _written(event.key, event.value)))
+    if event.key is Key.TARGET:
+        data = _target_bytes(value)
+    elif event.key is Key.ASSIGNMENT:
+        data = struct.pack(">iib", value.epoch, value.previous_epoch, value.progress)
+        data += _owned_bytes(value.assigned) + _owned_bytes(value.revoking) + _NO_TAGS
+    else:
+        data = write_data(layout.__name__, 0, _written(event.key, value))
+    return JournalRecord(key, bytes(2) + data)
 
 
 def decode(kind: Key, key: bytes, data: bytes | None) -> ConsumerStored:
@@ -49,20 +61,6 @@ def _written(kind: Key, value: Any) -> Any:
         case Key.TARGET_EPOCH:
             return r.ConsumerGroupTargetAssignmentMetadataValue(
                 assignment_epoch=value.epoch, assignment_timestamp=value.since_ms
-            )
-        case Key.TARGET:
-            topics = [
-                _Target.TopicPartition(topic_id=key, partitions=sorted(indexes))
-                for key, indexes in value.items()
-            ]
-            return _Target(topic_partitions=topics)
-        case Key.ASSIGNMENT:
-            return _Assignment(
-                member_epoch=value.epoch,
-                previous_member_epoch=value.previous_epoch,
-                state=value.progress,
-                assigned_partitions=_written_owned(value.assigned),
-                partitions_pending_revocation=_written_owned(value.revoking),
             )
     classic = value.classic and _Member.ClassicMemberMetadata(
         session_timeout_ms=value.classic.session_timeout_ms,
@@ -114,13 +112,28 @@ def _read(kind: Key, value: Any) -> Any:
     )
 
 
-def _written_owned(owned: Owned) -> list[Any]:
-    return [
-        _Assignment.TopicPartitions(
-            topic_id=topic_id, partitions=list(epochs), assignment_epochs=list(epochs.values())
-        )
-        for topic_id, epochs in owned.items()
-    ]
+def _target_bytes(target: Partitions) -> bytes:
+    """This and the next are written by hand. Of thousands of topics, most have the same partitions."""
+    tails = {indexes: _ints(sorted(indexes)) + _NO_TAGS for indexes in set(target.values())}
+    return _array([key.bytes + tails[indexes] for key, indexes in target.items()]) + _NO_TAGS
+
+
+def _owned_bytes(owned: Owned) -> bytes:
+    topics, previous, tail = [], None, b""
+    for key, since in owned.items():
+        if since != previous:
+            previous, epochs = since, _ints(since.values())
+            tail = _ints(since) + _ONLY_TAG_0 + uvarint(len(epochs)) + epochs
+        topics.append(key.bytes + tail)
+    return _array(topics)
+
+
+def _array(items: list[bytes]) -> bytes:
+    return uvarint(len(items) + 1) + b"".join(items)
+
+
+def _ints(numbers: Collection[int]) -> bytes:
+    return uvarint(len(numbers) + 1) + struct.pack(f">{len(numbers)}i", *numbers)
 
 
 def _read_owned(topics: list[Any]) -> Owned:

@@ -7,6 +7,7 @@ that changes its member is decided in two commands.
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -17,9 +18,10 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRequest, Partitions, Resolved, Subscription, Unassigned
+from rivven.groups.consumer.assignors import Steps, finish
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member, TargetEpoch
 from rivven.groups.consumer.planning import outdated
-from rivven.groups.consumer.reconciling import Available, free, reconcile
+from rivven.groups.consumer.reconciling import Available, free, reconcile, settled
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings
 
@@ -33,6 +35,15 @@ class MemberSeen(Struct, frozen=True):
     duty: int | None
     resolved: Resolved | None
     report: Any = None
+
+
+class Prepared(Struct, frozen=True):
+    """The next assignment of a member with many topics. It is good while `basis` is the same."""
+
+    basis: tuple[object, ...]
+    assignment: Assignment
+    taken: frozenset[tuple[object, int]]
+    shown: dict[UUID, list[int]]
 
 
 class Transition:
@@ -49,6 +60,7 @@ class Transition:
         self.volatile: list[Any] = []
         self.replies: list[tuple[int, Any]] = []
         self.wakes: list[int] = []
+        self.prepared: Prepared | None = None
         self.report: Any = None
         self._resolved: Resolved | None = None
 
@@ -102,17 +114,55 @@ class Transition:
     def reconcile(
         self, member_id: str, reported: Partitions | None, available: Available | None = None
     ) -> Assignment:
-        def unheld(topic_id: UUID, indexes: frozenset[int]) -> list[int]:
-            return free(self.group, own, topic_id, indexes) if self._visible(topic_id) else []
+        now = self.group.assignments[member_id]
+        if settled(now, self.group.target.epoch):
+            return now
+        ready = self.prepared
+        # Only taking a partition depends on the other members, who may have acted meanwhile.
+        if (
+            ready
+            and ready.basis == self._basis(member_id)
+            and self.group.holders.keys().isdisjoint(ready.taken)
+        ):
+            after = ready.assignment
+        else:
+            after = finish(reconcile(self.group, member_id, reported, available or partial(self._free, now)))
+        self.store(Key.ASSIGNMENT, after, member_id)
+        return after
 
-        own = self.group.assignments[member_id]
-        assignment = reconcile(self.group, member_id, reported, available or unheld)
-        self.store(Key.ASSIGNMENT, assignment, member_id)
-        return assignment
+    def prepare(self, member_id: str, reported: Partitions | None) -> Steps[Prepared]:
+        """The work of `reconcile` and `shown`, to be done outside the machine. It changes nothing."""
+        now, basis = self.group.assignments[member_id], self._basis(member_id)
+        reconciling = reconcile(self.group, member_id, reported, partial(self._free, now))
+
+        def steps() -> Steps[Prepared]:
+            after = yield from reconciling
+            taken = after.held - now.held
+            return Prepared(basis, after, taken, (yield from self._showing(after)))
+
+        return steps()
+
+    def _basis(self, member_id: str) -> tuple[object, ...]:
+        group = self.group
+        return self._resolved, group.target.epoch, group.assignments[member_id], group.targets.get(member_id)
+
+    def _free(self, own: Assignment, topic_id: UUID, indexes: frozenset[int]) -> list[int]:
+        return free(self.group, own, topic_id, indexes) if self._visible(topic_id) else []
 
     def shown(self, assignment: Assignment) -> dict[UUID, list[int]]:
         """The assigned partitions, without topics that the admitted member may not describe."""
-        return {key: sorted(indexes) for key, indexes in assignment.assigned.items() if self._visible(key)}
+        ready = self.prepared
+        if ready and ready.assignment is assignment and ready.basis[0] is self._resolved:
+            return ready.shown
+        return finish(self._showing(assignment))
+
+    def _showing(self, assignment: Assignment) -> Steps[dict[UUID, list[int]]]:
+        shown = {}
+        for topic_id, indexes in assignment.assigned.items():
+            if self._visible(topic_id):
+                shown[topic_id] = sorted(indexes)
+            yield
+        return shown
 
     def _visible(self, topic_id: UUID) -> bool:
         assert self._resolved is not None

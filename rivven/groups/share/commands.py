@@ -1,4 +1,7 @@
-"""The commands inside a `ShareRequest`, and their replies. Those with a tag also travel between nodes."""
+"""The commands inside a `ShareRequest`, and their replies. Those with a tag also travel between nodes.
+
+The machine may answer these for their first places only, so that one command is never long.
+"""
 
 from __future__ import annotations
 

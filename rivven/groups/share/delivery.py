@@ -81,7 +81,7 @@ class Terms(NamedTuple):
 
 def current(window: Window, terms: Terms) -> Window:
     """The window without the locks that have expired, and without records that had their last delivery."""
-    runs = (run if run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
+    runs = (run if not run.holder or run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
     return window._replace(runs=_joined(run for run in runs if not exhausted(run, terms)))
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import Any
 
 from msgspec import Struct
@@ -27,11 +28,14 @@ from rivven.groups.share.commands import (
     Position,
     SetWindows,
 )
-from rivven.groups.share.delivery import Run, Terms, Window
+from rivven.groups.share.delivery import Offer, Run, Terms, Window
 from rivven.machine.state_machine import Outcome
 from rivven.machine.timers import Timers
 
 MEMBERS_PER_WAKE = 64
+
+RUNS_AT_ONCE = 1_000
+"""A command takes no further partition after so many runs, acknowledgements and batches."""
 
 _LOADED = 0
 """The deadline of a member that was read from the log. Its session begins at the first wake."""
@@ -57,12 +61,24 @@ class ShareGroup(Struct):
     def tombstones(self) -> list[ShareStored]:
         return [ShareStored(self.group_id, event.key, None) for event in self.events()]
 
+    def surplus(self) -> list[ShareStored]:
+        """Tombstones for some windows, if there are too many to delete the group with one command."""
+        count = windows_at_once(self.group_id)
+        places = islice(self.windows, count if len(self.windows) > count else 0)
+        return [ShareStored(self.group_id, place, None) for place in places]
+
     def obsolete(self, image: MetadataImage) -> list[ShareStored]:
         """Tombstones for the windows of deleted topics, and for a group that has nothing else."""
         gone = [place for place in self.windows if place[0] not in image.topics_by_id]
+        del gone[windows_at_once(self.group_id) :]  # The next sweep goes on.
         if not self.members and len(gone) == len(self.windows):
             return self.tombstones()
         return [ShareStored(self.group_id, place, None) for place in gone]
+
+
+def windows_at_once(group_id: str) -> int:
+    """The key of every window repeats the group's name. So many of them stay below 1 MiB."""
+    return max(1, (1 << 20) // (512 + len(group_id.encode())))
 
 
 def setting(image: MetadataImage, group_id: str, name: str) -> int:
@@ -149,7 +165,8 @@ class ShareGroups:
             return _acknowledge(group, command, changes, terms)
         _member(group, command.member_id)
         if isinstance(command, Look):
-            return [_position(group.windows.get(place), terms) for place in command.places]
+            places = [(place, ()) for place in command.places]
+            return [_position(group.windows.get(place), terms) for place, _ in _first(group, places)]
         return self._acquire(group, command, changes, terms)
 
     def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes) -> Member | None:
@@ -178,7 +195,7 @@ class ShareGroups:
         self, group: ShareGroup, command: Acquire, changes: _Changes, terms: Terms
     ) -> list[tuple[Run, ...]]:
         granted, wanted = [], command.records_max
-        for place, offer in command.offers:
+        for place, offer in _first(group, command.offers):
             old = group.windows.get(place)
             window = old or Window(offer.first)
             outdated = (
@@ -197,6 +214,16 @@ class ShareGroups:
         return granted
 
 
+def _first(group: ShareGroup, items: list[tuple[Place, Any]]) -> Iterator[tuple[Place, Any]]:
+    work = 0
+    for place, item in items:
+        yield place, item
+        work += len(item.batches if isinstance(item, Offer) else item)
+        work += len(group.windows[place].runs) if place in group.windows else 0
+        if work >= RUNS_AT_ONCE:
+            return
+
+
 def _member(group: ShareGroup, member_id: str) -> Member:
     if member_id not in group.members:
         raise RivvenError("the group has no such member", ErrorCode.UNKNOWN_MEMBER_ID)
@@ -211,7 +238,7 @@ def _position(window: Window | None, terms: Terms) -> Position:
 
 def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, terms: Terms) -> list[ErrorCode]:
     codes = []
-    for place, spans in command.spans:
+    for place, spans in _first(group, command.spans):
         old = group.windows.get(place, Window(0))
         done = delivery.acknowledge(delivery.current(old, terms), spans, terms)
         codes.append(ErrorCode.NONE if done else ErrorCode.INVALID_RECORD_STATE)

@@ -21,6 +21,7 @@ from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.groups import commands as c
 from rivven.groups.consumer import embedded
+from rivven.groups.consumer.assignors import finish
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
@@ -123,11 +124,16 @@ class World:
 
     def ask(self, command):
         """As `api.group_members`, except that plans may overlap. A pattern matches every topic."""
-        rights, resolved, assigned = self.image.version, None, False
+        rights, resolved, assigned, prepared = self.image.version, None, False, None
         while True:
-            reply = yield from self.submit(c.MemberRequest(command, rights, resolved, assigned))
+            reply = yield from self.submit(
+                c.MemberRequest(command, rights, resolved, assigned, True, prepared)
+            )
             if isinstance(reply, c.Subscription):
                 resolved = c.Resolved(rights, reply, PUBLIC if reply.pattern else reply.names & PUBLIC)
+            elif isinstance(reply, c.Unprepared):
+                prepared = finish(reply.steps)
+                yield
             elif isinstance(reply, c.Unassigned):
                 if plan := (yield from self.submit(c.PlanTargets("g"))):
                     for part in finish(plan.steps()):
@@ -383,11 +389,3 @@ def run(seeds, kind=World):
 def _check(code):
     if code:
         raise RivvenError("refused", code)
-
-
-def finish(steps):
-    while True:
-        try:
-            next(steps)
-        except StopIteration as ended:
-            return ended.value

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.groups.consumer import groups, migration, planning, reconciling, transition
+from rivven.groups.consumer import groups, heartbeats, migration, planning, reconciling, transition
 from rivven.groups.consumer.transition import Transition
 from rivven.groups.group import Group
 from tests.simulation.groups.consumer_world import run
@@ -11,6 +11,7 @@ from tests.simulation.groups.consumer_world import run
 @pytest.fixture(autouse=True)
 def _plans_have_several_parts(monkeypatch):
     monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
+    monkeypatch.setattr(heartbeats, "TOPICS_AT_ONCE", 4)
 
 
 @pytest.mark.nightly_variants
