@@ -15,7 +15,7 @@ from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import Operation, ResourceType
 
 ROUNDS_MAX = 8
-"""A request takes up to four rounds, unless others change the same member meanwhile."""
+"""A request takes up to five rounds, unless others change the same member meanwhile."""
 
 RIGHTS_MS = 600_000
 """Rights are asked again this often, for authorizers that do not announce their changes."""

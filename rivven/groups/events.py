@@ -13,6 +13,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from rivven.groups.group import Group, GroupStored
+from rivven.machine.state_machine import JournalRecord
 from rivven.shards.transactional import Producer, TransactionEnded
 
 
@@ -77,6 +78,8 @@ class ConsumerStored(Struct, frozen=True):
     member_id: str
     """Empty for what belongs to the whole group."""
     value: Any
+    record: JournalRecord | None = None
+    """Set if the event was encoded ahead, outside the machine."""
 
 
 class StreamsStored(ConsumerStored, frozen=True):

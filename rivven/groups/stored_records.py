@@ -67,6 +67,8 @@ def encode(event: DurableEvent) -> JournalRecord:
             from rivven.groups.share import stored_records as share_records
 
             return share_records.encode(event)
+        case ConsumerStored(record=record) if record:
+            return record
         case StreamsStored():
             from rivven.groups.streams import stored_records as streams_records
 

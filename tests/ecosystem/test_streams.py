@@ -133,6 +133,8 @@ def test_a_standby_takes_over_in_a_streams_group(manual, java):
     second.until(lambda: words.feed() or (tasks("active"), tasks("standby")) == ([2, 2], [1, 1]))
     assert re.search("wordcount +Stable", tool("--list --state"))
     assert re.search("ACTIVE: .*STANDBY: 1:", tool("--describe --members --group wordcount"))
+    admin = manual.start("admin", java_command("streams", "DescribeGroup", "login.properties", "wordcount"))
+    assert admin.process.wait() == 0 and re.search("host=second.*sticky", admin.log.read_text()), admin.tail()
 
     manual.crash_in_a_transaction(first, "counts", words.feed)
     words.feed()

@@ -22,6 +22,7 @@ from rivven.groups.commands import (
     Subscription,
     SyncGroup,
     Unassigned,
+    Unprepared,
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
@@ -117,7 +118,11 @@ class ConsumerGroups:
                     return _outcome(
                         [], ticket, Subscription(command.names or frozenset(), command.pattern or "")
                     )
-                migration.upgrade(transition, classic or Group(command.group_id))
+                classic = classic or Group(command.group_id)
+                migration.check_upgrade(transition, classic)
+                if classic.members and request.prepared is None:
+                    return _outcome([], ticket, Unprepared(migration.convert(classic, transition.image)))
+                migration.upgrade(transition, classic, request.prepared)
             elif type(group) is not kind:
                 raise RivvenError(f"the group is a {group.kind} group", ErrorCode.GROUP_ID_NOT_FOUND)
         elif isinstance(command, JoinGroup) and isinstance(group, StreamsGroup) and group.members:

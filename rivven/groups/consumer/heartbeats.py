@@ -15,7 +15,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, Member, Progress
 from rivven.groups.consumer.reconciling import Available, may_continue, settled
-from rivven.groups.consumer.transition import Transition, unknown_member
+from rivven.groups.consumer.transition import Prepared, Transition, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits
 
@@ -57,9 +57,10 @@ def heartbeat(
     member = _updated(member, command)
     if first := transition.admit(request, command.member_id, member):
         return first
-    if request.prepared is None and _is_long(transition.group, request):
+    if isinstance(request.prepared, Prepared):
+        transition.prepared = request.prepared
+    elif _is_long(transition.group, request):
         return Unprepared(transition.prepare(command.member_id, command.owned))
-    transition.prepared = request.prepared
     now, tell = advance(transition, request, member)
     interval_ms = transition.setting("heartbeat.interval.ms")
     return HeartbeatReply(now.epoch, interval_ms, transition.shown(now) if tell else None)

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import group as classic
 from rivven.groups.commands import JoinReply, Partitions, SyncReply
 from rivven.groups.consumer import embedded
+from rivven.groups.consumer.assignors import Steps, finish
 from rivven.groups.consumer.group import Assignment, Owned, Progress, TargetEpoch
+from rivven.groups.consumer.stored_records import encode
 from rivven.groups.consumer.transition import Transition
-from rivven.groups.events import GroupMoved, GroupRemoved, GroupRested, Key
+from rivven.groups.events import ConsumerStored, GroupMoved, GroupRemoved, GroupRested, Key
 from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import GROUP_BYTES_MAX
 
@@ -16,8 +23,12 @@ PLAIN_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-stick
 """Their members need only partitions, even if their assignments carry more."""
 
 
-def upgrade(transition: Transition, old: classic.Group) -> None:
-    """Fill the transition's new group from a classic one, which may be empty."""
+class _Converted(NamedTuple):
+    basis: object
+    events: list[ConsumerStored]
+
+
+def check_upgrade(transition: Transition, old: classic.Group) -> None:
     if old.members and transition.group.kind != CONSUMER:
         raise _stays("stop all its members first")
     if old.members and not transition.settings.upgrades:
@@ -29,26 +40,50 @@ def upgrade(transition: Transition, old: classic.Group) -> None:
         > GROUP_BYTES_MAX
     ):
         raise _stays("it is too large")
-    epoch = max(old.generation, 1)
-    # A rebalance may have been under way, so every member must reach a new epoch.
-    transition.store(Key.EPOCH, epoch + bool(old.members))
-    transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now_ms))
+
+
+def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
+    """The records of a classic group's members in the new form. This runs outside the machine."""
+    converted, epoch = _Converted(_basis(old, image), []), max(old.generation, 1)
     for member_id, member in old.members.items():
         try:
-            converted, owned = embedded.read_member(member, transition.image)
-            assigned, user_data = embedded.read_assignment(member.assignment, transition.image)
+            new, owned = embedded.read_member(member, image)
+            yield
+            assigned, user_data = embedded.read_assignment(member.assignment, image)
         except RivvenError as error:
             raise _stays(error.message) from None
         if user_data and old.protocol not in PLAIN_ASSIGNORS:
             raise _stays("its members use an assignor of their own")
         revoking = _since(unrevoked(owned, assigned), epoch)
         progress = Progress.UNREVOKED if revoking else Progress.STABLE
-        transition.store(Key.MEMBER, converted, member_id)
-        transition.store(Key.TARGET, assigned, member_id)
-        transition.store(
-            Key.ASSIGNMENT, Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking), member_id
-        )
-        transition.renew(member_id, converted, None)
+        now = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
+        _ = now.held  # It is cached, so the machine need not compute it.
+        for key, value in ((Key.MEMBER, new), (Key.TARGET, assigned), (Key.ASSIGNMENT, now)):
+            event = ConsumerStored(old.group_id, key, member_id, value)
+            converted.events.append(replace(event, record=encode(event)))
+            yield
+    return converted
+
+
+def _basis(old: classic.Group, image: MetadataImage) -> object:
+    return old.generation, old.protocol, old.members, image.topics_version
+
+
+def upgrade(transition: Transition, old: classic.Group, prepared: Any) -> None:
+    """Fill the transition's new group from a classic one, which may be empty.
+
+    `prepared` is the result of `convert`. If the group has changed since, that work is repeated here.
+    """
+    epoch = max(old.generation, 1)
+    # A rebalance may have been under way, so every member must reach a new epoch.
+    transition.store(Key.EPOCH, epoch + bool(old.members))
+    transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now_ms))
+    fits = isinstance(prepared, _Converted) and prepared.basis == _basis(old, transition.image)
+    converted = prepared if fits else finish(convert(old, transition.image))
+    transition.events += converted.events
+    for event in converted.events:
+        if event.key is Key.MEMBER:
+            transition.renew(event.member_id, event.value, None)
     for event in transition.events:
         transition.group.apply(event)
     if old.protocol_type is not None:

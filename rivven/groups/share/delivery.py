@@ -156,9 +156,9 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> Window |
         elif holds(run, terms):
             missing -= run.end - run.first
             if span.verdict is Verdict.RELEASE:
-                runs.append(run._replace(until_ms=0))
+                runs.append(Run(run.first, run.end, run.deliveries))
             elif span.verdict is Verdict.RENEW:
-                runs.append(run._replace(until_ms=terms.now_ms + terms.lock_ms))
+                runs.append(Run(*run[:4], terms.now_ms + terms.lock_ms))
     return None if missing else current(window._replace(runs=tuple(runs)), terms)
 
 
