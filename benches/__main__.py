@@ -6,6 +6,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
+from benches import kafka, loads
 from benches.report import Report
 from benches.scenarios import Scenarios
 
@@ -16,6 +17,7 @@ def main() -> None:
     """Run all scenarios, or those that are named."""
     parser = argparse.ArgumentParser(prog="python -m benches", description=__doc__)
     names = [
+        "kafka",
         "latency",
         "throughput",
         "stalls",
@@ -37,20 +39,41 @@ def main() -> None:
         "cluster_scale",
     ]
     parser.add_argument("scenario", nargs="*", help=f"what to run, by default all of {', '.join(names)}")
-    parser.add_argument("--seconds", type=float, default=SECONDS, help="length of one measurement")
+    parser.add_argument("--seconds", type=float, help="length of one measurement")
     parser.add_argument(
         "--print", action="store_true", dest="print_only", help="do not write the result files"
     )
+    options = parser.add_argument_group("for the scenario kafka")
+    options.add_argument("--rows", nargs="+", help="only print these, such as fetch-12 or parked")
+    options.add_argument("--alone", action="store_true", help="only print Rivven's figures")
+    options.add_argument("--rounds", type=int, default=kafka.ROUNDS, help="turns of each broker")
+    options.add_argument("--profile", action="store_true", help="also profile rows that meet their target")
     given = parser.parse_args()
+    try:
+        rows = loads.select(given.rows) if given.rows else [load for load in loads.LOADS if load.targets]
+    except ValueError as error:
+        parser.error(str(error))
     if unknown := set(given.scenario) - set(names):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
     report = Report("make bench")
     report.note("memory is warmed before each throughput measurement: see benches/measures.py")
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
-        scenarios = Scenarios(report, Path(directory), given.seconds)
+        scenarios = Scenarios(report, Path(directory), given.seconds or SECONDS)
         for name in given.scenario or names:
-            getattr(scenarios, name)()
-            if not given.print_only:  # after each, so that a failure keeps what was measured before it
+            if name == "kafka":
+                kafka.measure(
+                    report,
+                    Path(directory),
+                    rows,
+                    seconds=given.seconds or kafka.SECONDS,
+                    rounds=given.rounds,
+                    alone=given.alone,
+                    profile=given.profile,
+                )
+            else:
+                getattr(scenarios, name)()
+            # After each, so that a failure keeps what was measured before it.
+            if not (given.print_only or given.rows or given.alone):
                 report.write(Path(__file__).parent)
 
 

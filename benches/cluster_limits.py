@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
-import subprocess
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -15,18 +13,11 @@ from statistics import median
 
 from benches import measures
 from benches.clusters import rivven_nodes
+from benches.profiles import PARTS, profiled
 from benches.replication import WARM_BYTES, Candidate
 from benches.report import Report
 
 GROUP = "cluster, what limits it"
-PARTS = {
-    "kernel": "kernel: sockets and page cache",
-    "libcrypto": "TLS",
-    "libssl": "TLS",
-    "python3": "interpreter",
-    "libc.": "libc: copying",
-    "crc32c": "checksums",
-}
 
 
 def measure(report: Report, directory: Path, seconds: float) -> None:
@@ -70,19 +61,7 @@ def _append(data: bytes, seconds: float, path: Path) -> float:
 
 def _profile(candidate: Candidate, path: Path, seconds: float) -> dict[str, float]:
     """The cost of a megabyte, divided as perf's samples are among the libraries."""
-    pids = ",".join(str(candidate.nodes.pid(node)) for node in candidate.nodes.addresses)
-    with subprocess.Popen(
-        ["perf", "record", "-q", "-e", "cpu-clock", "-F", "499", "-o", path, "-p", pids]
-    ) as perf:
-        try:
-            _, cost = candidate.throughput(6, seconds)
-        finally:
-            perf.send_signal(signal.SIGINT)
-    samples = subprocess.run(
-        ["perf", "script", "-i", path, "-F", "ip,dso"], capture_output=True, text=True, check=False
-    )
-    parts = Counter(
-        next((part for word, part in PARTS.items() if word in line.rpartition("/")[2]), "other")
-        for line in samples.stdout.splitlines()
-    )
+    with profiled(map(candidate.nodes.pid, candidate.nodes.addresses), path) as hits:
+        _, cost = candidate.throughput(6, seconds)
+    parts = Counter(hit.part if hit.part in PARTS.values() else "other" for hit in hits)
     return {part: cost * count / parts.total() for part, count in parts.items()}

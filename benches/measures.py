@@ -153,21 +153,53 @@ def processor_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def family(pid: int) -> list[int]:
+    """A process and all that descend from it."""
+    children: list[str] = []
+    for path in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
+            children += path.read_text().split()
+    return [pid, *(each for child in children for each in family(int(child)))]
+
+
+def family_seconds(pid: int) -> float:
+    """Processor time of a process and its descendants, also of those that have ended."""
+    total = 0.0
+    for each in family(pid):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            ended = Path(f"/proc/{each}/stat").read_text().rpartition(")")[2].split()[13:15]
+            total += processor_seconds(each) + sum(map(int, ended)) / os.sysconf("SC_CLK_TCK")
+    return total
+
+
+def compiler_seconds(pid: int) -> float:
+    """Processor time of the compiler threads of a Java process."""
+    total = 0.0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if "CompilerThre" in (task / "comm").read_text():
+                total += int((task / "schedstat").read_text().split()[0]) / 1e9
+    return total
+
+
+def wait_until_idle(pid: int, seconds_max: float = 2) -> None:
+    """Let a process finish its background work, which would count for the next measurement."""
+    step, deadline = 0.02, time.monotonic() + seconds_max
+    while time.monotonic() < deadline:
+        before = processor_seconds(pid)
+        time.sleep(step)
+        if processor_seconds(pid) - before < step / 10:
+            return
+
+
 def resident_megabytes(pid: int) -> float:
     """Resident memory of a process and its children."""
     total = 0.0
-    for each in [pid, *_children(pid)]:
+    for each in family(pid):
         status = Path(f"/proc/{each}/status").read_text()
         match = re.search(r"VmRSS:\s+(\d+) kB", status)
         total += int(match.group(1)) / 1024 if match else 0.0
     return total
-
-
-def _children(pid: int) -> list[int]:
-    rows: list[int] = []
-    for path in Path(f"/proc/{pid}/task").glob("*/children"):
-        rows += [int(text) for text in path.read_text().split()]
-    return rows + [grandchild for child in rows for grandchild in _children(child)]
 
 
 def metric_lines(address: tuple[str, int], name: str) -> list[str]:
@@ -197,8 +229,7 @@ def warm_memory(size: int = 5 << 30) -> None:
     size = min(size, int(free) * 1024 - (2 << 30))
     if size > 0:
         with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) as memory:
-            for position in range(0, size, mmap.PAGESIZE):
-                memory[position] = 1
+            memory[:: mmap.PAGESIZE] = b"x" * len(range(0, size, mmap.PAGESIZE))
 
 
 def stolen_seconds() -> float:

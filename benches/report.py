@@ -16,6 +16,7 @@ import confluent_kafka
 
 from benches.librdkafka import CLIENT_NICENESS
 
+HEADLINE = "beside Apache Kafka"
 _LOAD_AT_START = os.getloadavg()[0]  # above 0.5 other work disturbs the numbers, latencies and stalls most
 
 
@@ -37,12 +38,19 @@ class Report:
     def __init__(self, command: str) -> None:
         self.rows: list[Row] = []
         self.notes: list[str] = []
+        self.files: dict[str, str] = {}
+        self._sections: dict[str, str] = {}
         self._command = command
+
+    def section(self, group: str, text: str) -> None:
+        """A group that brings its own Markdown."""
+        self._sections[group] = text
+        print(f"\n{text}\n", flush=True)
 
     def add(self, group: str, broker: str, case: str, value: float, unit: str, target: str = "") -> None:
         row = Row(group, broker, case, value, unit, target)
         self.rows.append(row)
-        print(f"{group:22} {broker:16} {case:58} {_number(value):>10} {unit:9} {target}", flush=True)
+        print(f"{group:22} {broker:16} {case:58} {number(value):>10} {unit:9} {target}", flush=True)
 
     def note(self, text: str) -> None:
         """Something a reader of the numbers has to know; said once."""
@@ -60,6 +68,9 @@ class Report:
         for group in dict.fromkeys(row.group for row in self.rows):
             rows = [asdict(row) for row in self.rows if row.group == group]
             groups[group] = {"machine": shape, "rows": rows}
+        groups |= {group: {"machine": shape, "text": text} for group, text in self._sections.items()}
+        for name, text in self.files.items():
+            (directory / name).write_text(text)
         measured = {note.partition(":")[0] for note in self.notes}
         kept = [note for note in before["notes"] if note.partition(":")[0] not in measured]
         notes = kept + self.notes
@@ -77,18 +88,24 @@ def _markdown(command: str, groups: dict[str, Any], notes: list[str]) -> str:
         if measured["machine"] != shown:
             shown = measured["machine"]
             lines += [*(f"- {name}: {value}" for name, value in shown.items()), ""]
+        if "text" in measured:
+            lines.append(measured["text"])
+            continue
         rows = sorted((Row(**row) for row in measured["rows"]), key=lambda row: row.case)
         lines += ["| case | broker | value | unit | target |", "| --- | --- | ---: | --- | --- |"]
         lines += [
-            f"| {row.case} | {row.broker} | {_number(row.value)} | {row.unit} | {row.target} |"
-            for row in rows
+            f"| {row.case} | {row.broker} | {number(row.value)} | {row.unit} | {row.target} |" for row in rows
         ]
     if notes:
         lines += ["", "## Notes", "", *(f"- {note}" for note in notes)]
     return "\n".join(lines) + "\n"
 
 
-def _number(value: float) -> str:
+def table(head: list[str], rows: list[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows])
+
+
+def number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 

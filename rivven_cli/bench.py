@@ -1,12 +1,13 @@
-"""`rivven bench`: produce, fetch, latency - numbers of any Kafka, with how they were measured."""
+"""`rivven bench`: figures of any Kafka cluster, with how they were measured."""
 
 from __future__ import annotations
 
 import math
 import os
+import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,7 +18,7 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import Session, pass_session
 
 if TYPE_CHECKING:
-    from rivven_client.measuring import Throughput
+    from rivven_cli.bench_clients import Throughput
 
 BUSY_CORES = 0.9
 """One thread of a client that is this busy may be what limits a result."""
@@ -43,10 +44,10 @@ _size = click.option(
 )
 
 
-def _seconds(default: int) -> Callable[[Any], Any]:
+def _seconds(default: int, most: int = 3600) -> Callable[[Any], Any]:
     return click.option(
         "--seconds",
-        type=click.FloatRange(0.5, 3600),
+        type=click.FloatRange(0.5, most),
         default=default,
         show_default=True,
         help="How long to measure, after a second to warm up.",
@@ -81,10 +82,10 @@ def produce(
     output: str,
 ) -> None:
     """How many records a second one producer gets acknowledged."""
-    from rivven_client import measuring
+    from rivven_cli import bench_clients
 
     with _place(session, topic, partitions) as name, Progress("records written") as progress:
-        found = measuring.produce(
+        found = bench_clients.produce(
             session.connection,
             name,
             size=size,
@@ -94,8 +95,8 @@ def produce(
         )
     method = (
         f"one idempotent producer ({_library()}), values of {size} random letters, compression "
-        f"{compression}; records acknowledged by all replicas in {measuring.PARTS} parts of "
-        f"{seconds / measuring.PARTS:g} s, after {measuring.WARM_UP_S:g} s"
+        f"{compression}; records acknowledged by all replicas in {bench_clients.PARTS} parts of "
+        f"{seconds / bench_clients.PARTS:g} s, after {bench_clients.WARM_UP_S:g} s"
     )
     _show(output, found, method)
 
@@ -115,15 +116,15 @@ def produce(
 @pass_session
 def fetch(session: Session, topic: str | None, partitions: int, size: int, records: int, output: str) -> None:
     """How many records a second one consumer gets."""
-    from rivven_client import measuring
+    from rivven_cli import bench_clients
 
     with _place(session, topic, partitions) as name, Progress("records") as progress:
         if topic is None:
-            measuring.fill(session.connection, name, size=size, count=records, progress=progress.update)
-        found = measuring.fetch(session.connection, name, count=records, progress=progress.update)
+            bench_clients.fill(session.connection, name, size=size, count=records, progress=progress.update)
+        found = bench_clients.fetch(session.connection, name, count=records, progress=progress.update)
     method = (
         f"one consumer ({_library()}) without a group; the same records from the beginning, once to warm up "
-        f"and then {measuring.PARTS} times, so from the broker's memory where they fit; from the first "
+        f"and then {bench_clients.PARTS} times, so from the broker's memory where they fit; from the first "
         "record's arrival to the last one's"
     )
     _show(output, found, method)
@@ -135,7 +136,11 @@ def fetch(session: Session, topic: str | None, partitions: int, size: int, recor
 @_size
 @_seconds(10)
 @click.option(
-    "--rate", type=click.FloatRange(1, 10_000), default=100, show_default=True, help="Records a second."
+    "--rate",
+    type=click.FloatRange(0, 10_000),
+    default=100,
+    show_default=True,
+    help="Records a second; 0 sends each when the one before is acknowledged.",
 )
 @output_option
 @pass_session
@@ -143,21 +148,89 @@ def latency(
     session: Session, topic: str | None, partitions: int, size: int, seconds: float, rate: float, output: str
 ) -> None:
     """How long a record takes to be acknowledged, and to reach a consumer."""
-    from rivven_client import measuring
+    from rivven_cli import bench_clients
 
+    if not rate:
+        with _place(session, topic, partitions) as name:
+            run = bench_clients.back_to_back(session.connection, name, size)
+            run(bench_clients.WARM_UP_S)
+            times = [1000 * each for each in run(seconds)]
+        method = (
+            f"{len(times)} records of {size} bytes ({_library()}), each sent when the one before was "
+            f"acknowledged by all replicas, after {bench_clients.WARM_UP_S:g} s"
+        )
+        show_one(output, {"acknowledged_ms": _percentiles(times), "method": method})
+        return
+    if rate * seconds < 1:
+        raise click.UsageError("No record would be sent: raise --rate or --seconds.")
     with _place(session, topic, partitions) as name, Progress("records") as progress:
-        found = measuring.latency(
+        found = bench_clients.latency(
             session.connection, name, size=size, seconds=seconds, rate=rate, progress=progress.update
         )
     method = (
         f"{len(found.received_ms)} records of {size} bytes, {rate:g} a second, one at a time without linger, "
-        f"after {measuring.WARM_UP_S:g} s; from when each was due until this process ({_library()}) had its "
-        "acknowledgement, and then with as many others until a consumer in it had the record"
+        f"after {bench_clients.WARM_UP_S:g} s; from when each was due until this process ({_library()}) "
+        "had its acknowledgement, and then with as many others until a consumer in it had the record"
     )
     facts = {
         "acknowledged_ms": _percentiles(found.acknowledged_ms),
         "received_ms": _percentiles(found.received_ms),
         "method": method,
+    }
+    show_one(output, facts)
+
+
+@bench.command("connections")
+@_topic
+@_partitions
+@click.option(
+    "--size", type=click.IntRange(1, 8192), default=100, show_default=True, help="Bytes of each value."
+)
+@_seconds(10, 300)
+@click.option(
+    "--connections", "count", type=click.IntRange(1), default=50, show_default=True, help="How many to open."
+)
+@click.option("--idle", is_flag=True, help="Each is a consumer that waits for records, and not a producer.")
+@output_option
+@pass_session
+def connections(
+    session: Session,
+    topic: str | None,
+    partitions: int,
+    size: int,
+    seconds: float,
+    count: int,
+    idle: bool,
+    output: str,
+) -> None:
+    """How many small requests a second are answered on many connections."""
+    from rivven_cli.bench_clients import WARM_UP_S
+    from rivven_cli.bench_sockets import FETCH_WAIT_S, Crowd
+    from rivven_client.groups import target_offsets
+
+    connection = session.connection
+    with _place(session, topic, partitions) as name:
+        # This also waits until the leaders of a new topic answer.
+        ends = target_offsets(connection, [name], to="latest")
+        with closing(Crowd(connection.profile.settings, name, connection.timeout_s)) as crowd:
+            if idle:
+                crowd.add_idle_consumers(count, [ends[place] for place in sorted(ends)])
+            else:
+                crowd.add_producers(count, b"x" * size)
+            crowd.run(WARM_UP_S)
+            busy, began = time.process_time(), time.perf_counter()
+            durations = crowd.run(seconds)
+            busy, elapsed = time.process_time() - busy, time.perf_counter() - began
+    request = (
+        f"a fetch that waits {FETCH_WAIT_S:g} s" if idle else f"one record of {size} bytes with acks=all"
+    )
+    facts = {
+        "requests": len(durations),
+        "requests_per_s": round(len(durations) / elapsed),
+        "answered_ms": _percentiles([1000 * each for each in durations]),
+        "client_cores": _cores(output, busy / elapsed),
+        "method": f"{count} connections, spread over the partitions; each sends {request}, and the next when "
+        f"it has the answer, for {seconds:g} s after {WARM_UP_S:g} s",
     }
     show_one(output, facts)
 
@@ -186,15 +259,19 @@ def _show(output: str, found: Throughput, method: str) -> None:
         "slowest_part": round(rates[0]),
         "fastest_part": round(rates[-1]),
         "megabytes_per_s": round(sorted(found.bytes_per_s)[len(rates) // 2] / 1e6, 1),
-        "client_cores": round(found.cores, 2),
+        "client_cores": _cores(output, found.cores),
         "method": method,
     }
     if output == "table":
         facts = {name: f"{value:,}" if isinstance(value, int) else value for name, value in facts.items()}
-        facts["client_cores"] = f"{found.cores:.2f} of {os.cpu_count()}"
-        if found.cores > BUSY_CORES:
-            facts["client_cores"] += ": this client may be the limit, not the cluster"
     show_one(output, facts)
+
+
+def _cores(output: str, cores: float) -> float | str:
+    if output != "table":
+        return round(cores, 2)
+    warning = ": this client may be the limit, not the cluster" if cores > BUSY_CORES else ""
+    return f"{cores:.2f} of {os.cpu_count()}{warning}"
 
 
 def _percentiles(values: Sequence[float]) -> dict[str, float]:

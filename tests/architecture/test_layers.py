@@ -15,6 +15,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.audit_follow": "reads audit logs while they grow",
     "rivven_cli.auth": "makes verifiers offline with the broker's own arithmetic",
     "rivven_cli.authz_try": "tries rules offline",
+    "rivven_cli.bench_sockets": "encodes requests itself, for more connections than a library can hold",
     "rivven_cli.cluster_local": "starts nodes, and recovers one offline",
     "rivven_cli.config": "checks and shows configuration",
     "rivven_cli.keys": "makes the first keys and checks erasure certificates offline",

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import json
 import subprocess
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from rivven_cli.bench_sockets import Crowd
+from rivven_client.failures import ClientFailed
+from tests.conformance.client import Client
 from tests.interop.reference import Reference
-from tests.shipped.broker import RIVVEN
+from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 
@@ -57,3 +61,59 @@ def test_what_cannot_be_measured_is_said(user: Connection, topic: str, tmp_path:
     assert (done.returncode, "too few to measure" in done.stderr) == (16, True)
     assert bench(user, tmp_path, "produce", "--topic", f"{topic}-missing").returncode == 13
     assert bench(user, tmp_path, "produce").returncode == 12
+
+
+def test_every_counted_request_has_written_a_record(tmp_path: Path) -> None:
+    mechanisms = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
+    with (
+        ShippedBroker(tmp_path, extra={"auth": {"mechanism": mechanisms}}) as broker,
+        Client(broker.connection()) as client,
+    ):
+        for mechanism in mechanisms:
+            topic = client.create_topic()
+            with closing(Crowd(broker.connection().with_mechanism(mechanism).librdkafka(), topic)) as crowd:
+                crowd.add_producers(5, b"x" * 8192)
+                assert len(crowd.run(0.05)) == len(client.values(topic)) >= 5
+
+
+def test_an_error_after_good_answers_is_seen(user: Connection, reference: Reference, topic: str) -> None:
+    with (
+        closing(Crowd(user.librdkafka(), topic)) as writers,
+        closing(Crowd(user.librdkafka(), topic)) as readers,
+    ):
+        writers.add_producers(1, b"x")
+        readers.add_idle_consumers(1, [0])
+        assert len(readers.run(0)) == len(writers.run(0)) == 1
+        with pytest.raises(ClientFailed, match="not idle"):
+            readers.run(0)
+        reference.admin.delete_topics([topic])[topic].result(30)
+        for crowd in (writers, readers):
+            with pytest.raises(ClientFailed, match="Unknown topic"):
+                crowd.run(0)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "figure", "words"),
+    [
+        (["connections", "--connections", "7", "-p", "3"], "answered_ms", "7 connections"),
+        (["connections", "--connections", "7", "--idle"], "answered_ms", "a fetch that waits"),
+        (["latency", "--rate", "0"], "acknowledged_ms", "when the one before"),
+    ],
+    ids=["connections", "idle", "latency"],
+)
+def test_one_request_after_another(
+    reference: Reference, tmp_path: Path, arguments: list[str], figure: str, words: str
+) -> None:
+    done = bench(reference.connection, tmp_path, *arguments, "--seconds", "0.5")
+    assert done.returncode == 0, done.stderr
+    found = json.loads(done.stdout)
+    assert found[figure]["max"] > 0
+    assert words in found["method"]
+
+
+@pytest.mark.parametrize("command", [["produce"], ["latency", "--rate", "0"]], ids=["produce", "latency"])
+def test_refused_records_are_not_counted(
+    user: Connection, topic: str, tmp_path: Path, command: list[str]
+) -> None:
+    done = bench(user, tmp_path, *command, "--topic", topic, "--size", "2100000")
+    assert (done.returncode, "too large" in done.stderr) == (16, True), done.stderr

@@ -11,32 +11,51 @@ import subprocess
 import time
 import uuid
 from base64 import urlsafe_b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from tests.shipped.connection import Account
+from tests.shipped.pki import Pki
 from tests.shipped.ports import free_port
 
 START_SECONDS_MAX = 60.0
+ACCOUNT = Account("admin", "any-password")
 
 
 class ApacheKafka:
-    """A context manager; the nodes end with it. Each of them is a broker and a controller."""
+    """A context manager; the nodes end with it. Each of them is a broker and a controller.
 
-    def __init__(self, directory: Path, command: Callable[[str], list[str]], size: int = 1) -> None:
+    With `pki`, each also has a SASL_SSL listener, where ACCOUNT logs in with SCRAM-SHA-256.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        command: Callable[[str], list[str]],
+        size: int = 1,
+        *,
+        pki: Pki | None = None,
+        settings: Mapping[str, object] | None = None,
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._command = command
         self.addresses = {node: f"127.0.0.1:{free_port()}" for node in range(1, size + 1)}
         self._controllers = {node: f"127.0.0.1:{free_port()}" for node in self.addresses}
+        self.secure_addresses = {node: f"127.0.0.1:{free_port()}" for node in self.addresses if pki}
+        self._pki, self._settings = pki, settings or {}
         self.bootstrap = ",".join(self.addresses.values())
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> ApacheKafka:
         cluster = urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        options = [f"--cluster-id={cluster}"]
+        if self._pki:
+            options += ["--add-scram", f"SCRAM-SHA-256=[name={ACCOUNT.user},password={ACCOUNT.password}]"]
         try:
             for node in self.addresses:
                 self._configure(node)
-                self._spawn(node, "kafka.tools.StorageTool", "format", f"--cluster-id={cluster}", "--config")
+                self._spawn(node, "kafka.tools.StorageTool", "format", *options, "--config")
                 assert self.processes[node].wait(START_SECONDS_MAX) == 0, self._tail(node)
             self.start(*self.addresses)
         except BaseException:
@@ -78,7 +97,22 @@ class ApacheKafka:
             "group.initial.rebalance.delay.ms": 0,
             # The pages of a deleted topic must not be written back during the next measurement.
             "log.segment.delete.delay.ms": 100,
+            **self._settings,
         }
+        if self._pki:
+            store = self._directory / "keystore.pem"
+            store.touch(mode=0o600)
+            store.write_text(self._pki.key.read_text() + self._pki.certificate.read_text())
+            settings["listeners"] += f",SASL_SSL://{self.secure_addresses[node]}"
+            settings["listener.security.protocol.map"] += ",SASL_SSL:SASL_SSL"
+            settings |= {
+                "ssl.keystore.type": "PEM",
+                "ssl.keystore.location": store,
+                "sasl.enabled.mechanisms": "SCRAM-SHA-256",
+                "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config": (
+                    "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+                ),
+            }
         text = "".join(f"{name}={value}\n" for name, value in settings.items())
         (self._directory / f"{node}.properties").write_text(text)
 

@@ -16,10 +16,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rivven_client.bulk import BulkWriter
+from rivven_cli.bench_batches import BatchProducer, read
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import target_offsets
+from rivven_client.topics import partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, Producer
@@ -27,9 +28,11 @@ if TYPE_CHECKING:
 WARM_UP_S = 1.0
 PARTS = 5
 """Measurements of throughput: one number cannot tell how steady it was."""
-BATCH = 1_000
-DIFFERENT_VALUES = 1_000
+PROGRESS_S = 0.2
+DIFFERENT_VALUES, DIFFERENT_BYTES_MAX = 1_000, 2_000_000
 FETCH_MAX = 10_000
+LARGE = {"message.max.bytes": 100_000_000}
+"""The topic decides how large a record may be."""
 
 Progress = Callable[[int], None]
 
@@ -61,25 +64,30 @@ def produce(
     connection: Connection, topic: str, *, size: int, seconds: float, compression: str, progress: Progress
 ) -> Throughput:
     """Write as fast as possible. Counted are records acknowledged by all replicas, after a warm-up."""
-    records = _records(size)
-    writer = BulkWriter(connection, topic, compression=compression, progress=progress)
-    _write_until(writer, records, time.perf_counter() + WARM_UP_S)
-    rates, busy, began = [], time.process_time(), time.perf_counter()
-    for _ in range(PARTS):
-        before, start = writer.acknowledged, time.perf_counter()
-        _write_until(writer, records, start + seconds / PARTS)
-        rates.append((writer.acknowledged - before) / (time.perf_counter() - start))
-    cores = (time.process_time() - busy) / (time.perf_counter() - began)
-    writer.close()
+    rates = []
+    with _producer(connection, topic, size, compression) as producer:
+        producer.write(1)
+        producer.flush()
+        producer.write_for(WARM_UP_S)
+        busy, began = time.process_time(), time.perf_counter()
+        for _ in range(PARTS):
+            before, start = producer.acknowledged, time.perf_counter()
+            while (left := start + seconds / PARTS - time.perf_counter()) > 0:
+                producer.write_for(min(left, PROGRESS_S))
+                progress(producer.acknowledged)
+            rates.append((producer.acknowledged - before) / (time.perf_counter() - start))
+        cores = (time.process_time() - busy) / (time.perf_counter() - began)
+        producer.flush()
     return Throughput(tuple(rates), tuple(rate * size for rate in rates), cores)
 
 
 def fill(connection: Connection, topic: str, *, size: int, count: int, progress: Progress) -> None:
     """Write records to be read."""
-    records, writer = _records(size), BulkWriter(connection, topic, progress=progress)
-    for done in range(0, count, BATCH):
-        writer.write(records[: count - done])
-    writer.close()
+    with _producer(connection, topic, size, "none") as producer:
+        while producer.sent < count:
+            producer.write(min(FETCH_MAX, count - producer.sent))
+            progress(producer.acknowledged)
+        producer.flush()
 
 
 def fetch(connection: Connection, topic: str, *, count: int, progress: Progress) -> Throughput:
@@ -90,11 +98,14 @@ def fetch(connection: Connection, topic: str, *, count: int, progress: Progress)
     count = min(count, sum(ends[place] - starts[place] for place in starts))
     if count < FETCH_MAX:
         raise ClientFailed(f"{topic} has {count} records: too few to measure", FailureKind.INVALID)
-    _read(connection, topic, count, progress)
+    offsets = [starts[place] for place in sorted(starts)]
+    size = _mean_size(connection, topic, count, progress)
     busy, began = time.process_time(), time.perf_counter()
-    parts = [_read(connection, topic, count, progress) for _ in range(PARTS)]
+    rates = [
+        read(_settings(connection), topic, offsets, count, connection.timeout_s)[1] for _ in range(PARTS)
+    ]
     cores = (time.process_time() - busy) / (time.perf_counter() - began)
-    return Throughput(tuple(part[0] for part in parts), tuple(part[1] for part in parts), cores)
+    return Throughput(tuple(rates), tuple(rate * size for rate in rates), cores)
 
 
 def latency(
@@ -109,29 +120,58 @@ def latency(
     return Latency(pace.acknowledged(), pace.received())
 
 
+def back_to_back(connection: Connection, topic: str, size: int) -> Callable[[float], list[float]]:
+    """A function that, for some seconds, writes each record as soon as the one before is acknowledged.
+
+    It returns the seconds that each took.
+    """
+    value = _records(size)[0]
+    reported: dict[KafkaError | None, Message] = {}
+    settings = {"linger.ms": 0, "socket.nagle.disable": True, "enable.idempotence": False, "retries": 0}
+    producer = connection.producer({**settings, **LARGE, "acks": "all", "on_delivery": reported.__setitem__})
+
+    def run(seconds: float) -> list[float]:
+        durations: list[float] = []
+        end = time.perf_counter() + seconds
+        while (began := time.perf_counter()) < end or not durations:
+            producer.produce(topic, value)
+            if producer.flush(connection.timeout_s):
+                raise ClientFailed(f"{topic}: a record was not acknowledged", FailureKind.TIMEOUT)
+            durations.append(time.perf_counter() - began)
+            if (error := reported.popitem()[0]) is not None:
+                raise from_kafka_error(error, topic)
+        return durations
+
+    return run
+
+
 def _records(size: int) -> list[bytes]:
     """Random letters and digits, so that compression has what it has with text and no more."""
     letters = (string.ascii_letters + string.digits).encode()
-    return [bytes(random.choices(letters, k=size)) for _ in range(DIFFERENT_VALUES)]  # noqa: S311
+    count = min(DIFFERENT_VALUES, 1 + DIFFERENT_BYTES_MAX // size)
+    return [bytes(random.choices(letters, k=size)) for _ in range(count)]  # noqa: S311
 
 
-def _write_until(writer: BulkWriter, records: list[bytes], end: float) -> None:
-    while time.perf_counter() < end:
-        writer.write(records)
+def _settings(connection: Connection) -> dict[str, str]:
+    return {"client.id": "rivven-cli", **connection.profile.settings}
 
 
-def _read(connection: Connection, topic: str, count: int, progress: Progress) -> tuple[float, float]:
-    """Records and bytes a second of one reading from the beginning."""
+def _producer(connection: Connection, topic: str, size: int, compression: str) -> BatchProducer:
+    settings = {**_settings(connection), **LARGE, "enable.idempotence": True, "compression.type": compression}
+    partitions = len(partition_numbers(connection, topic))
+    return BatchProducer(settings, topic, partitions, _records(size), connection.timeout_s)
+
+
+def _mean_size(connection: Connection, topic: str, count: int, progress: Progress) -> float:
+    """Read from the beginning and look at the values, which the timed readings do not."""
     consumer = _consumer(connection, topic, "earliest")
     try:
-        _consume(connection, consumer, topic, 1)
-        first = last = time.perf_counter()
-        read = size = 0
-        while read < count - 1:
-            found = _consume(connection, consumer, topic, min(FETCH_MAX, count - 1 - read))
-            read, size, last = read + len(found), size + sum(map(len, found)), time.perf_counter()
-            progress(read)
-        return read / (last - first), size / (last - first)
+        got = size = 0
+        while got < count:
+            found = _consume(connection, consumer, topic, min(FETCH_MAX, count - got))
+            got, size = got + len(found), size + sum(map(len, found))
+            progress(got)
+        return size / got
     finally:
         consumer.close()
 

@@ -1,0 +1,180 @@
+"""One Rivven beside one node of Apache Kafka, in turns, under every load of `loads.py`."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+
+from benches import measures
+from benches.brokers import Kafka, Measured, Rivven
+from benches.loads import MANY_CONNECTIONS, Load, Sample, Turn
+from benches.plot import Ratio, plot
+from benches.profiles import profiled
+from benches.report import HEADLINE, Report, number, table
+
+ROUNDS, SECONDS = 5, 0.8
+WARM_COMPILER_CORES = 0.05
+"""Kafka is warm when its compiler threads use less than this during a turn."""
+FIRST_WARM_UP_S, WARM_UP_S = 50, 9
+"""At most so long for each second of a turn. What one load does not need is left to the next."""
+METHOD = """\
+One node of each runs with its default settings, except that Rivven allows more connections and Kafka deletes
+topics at once. Kafka has the Java options of its start script. The client shares the cores. Kafka is warmed
+up under each load until its compiler threads rest or the time for that is spent; the next table shows what
+they still used. Then the two take {rounds} turns each of {seconds:g} s, A B A B. A figure is the median, with
+the least and the greatest in brackets; a ratio is taken within each pair. A failed request ends the run.
+
+"Synced" is `flush.messages=1`, Rivven's default; "no sync" is Kafka's. Megabytes are those of records of
+1 KiB, through librdkafka with acks=all. Single records have 100 bytes. Connections and idle consumers are
+bare sockets spread over 12 partitions; a fetch waits 500 ms and has no session. Processor time includes
+Rivven's worker processes, and leaves out Kafka's compiler threads."""
+
+
+def measure(
+    report: Report,
+    directory: Path,
+    loads: Sequence[Load],
+    *,
+    seconds: float,
+    rounds: int,
+    alone: bool,
+    profile: bool,
+) -> None:
+    """A load that misses a target is profiled, and with `profile` every one is."""
+    results: list[tuple[Load, list[list[Sample]]]] = []
+    profiles = []
+    warm_up_s = FIRST_WARM_UP_S * seconds
+    with ExitStack() as stack:
+        rivven = Rivven(directory / "rivven", extra=MANY_CONNECTIONS).start()
+        stack.callback(rivven.stop)
+        brokers: list[Measured] = [rivven]
+        if not alone:
+            brokers.append(Kafka(directory / "kafka"))
+            stack.callback(brokers[1].stop)
+        for load in loads:
+            began = time.monotonic()
+            with ExitStack() as prepared:
+                turns = [prepared.enter_context(load.prepared(broker, seconds)) for broker in brokers]
+                if not alone:
+                    warm_up_s = _warm_up(turns[1], warm_up_s + WARM_UP_S * seconds)
+                turns[0]()
+                pairs = []
+                for _ in range(rounds):
+                    measures.wait_until_idle(brokers[-1].pid, measures.SETTLE_SECONDS)
+                    pairs.append([turn() for turn in turns])
+                results.append((load, pairs))
+                for broker, samples in zip(brokers, zip(*pairs, strict=True), strict=True):
+                    print(f"{load.name:24}{broker.name:13}{_summary(load, samples)}")
+                if profile or not (alone or all(ratio.met for ratio in ratios(load, pairs))):
+                    profiles.append([load.title, *_profile(rivven, turns[0], directory)])
+                    print(f"{load.name:24}{'profile':13}{'; '.join(profiles[-1][1:])}")
+            print(f"{load.name:24}took {time.monotonic() - began:.0f} s", flush=True)
+    if alone:
+        return
+    peer = brokers[1].name
+    method = METHOD.format(rounds=rounds, seconds=seconds)
+    parts = [
+        table(
+            ["work", "unit", "Rivven", peer, "Rivven / Kafka", "target"],
+            [row for each in results for row in _rows(*each)],
+        ),
+        "![The ratios of the table](kafka.svg)",
+        method,
+        "### Processor time beside wall time",
+        "Each cell is Rivven / Kafka. Where the client keeps a core busy, it may be the limit.",
+        table(
+            [
+                "work",
+                "a second",
+                "processor µs for each",
+                "cores of the broker",
+                "of the client",
+                "of the compiler",
+            ],
+            [_details(*each) for each in results],
+        ),
+    ]
+    if profiles:
+        parts += [
+            "### Where Rivven's time goes",
+            table(["work", "by library", "busiest functions"], profiles),
+        ]
+    report.section(HEADLINE, "\n\n".join(parts))
+    report.files["kafka.svg"] = plot(peer, [ratio for each in results for ratio in ratios(*each)])
+
+
+def _warm_up(turn: Turn, seconds_max: float) -> float:
+    """Returns the seconds that are left. One calm turn may be only a pause of the compiler."""
+    calm, deadline = 0, time.monotonic() + seconds_max
+    while calm < 2 and time.monotonic() < deadline:
+        sample = turn()
+        calm = calm + 1 if sample.compiler < WARM_COMPILER_CORES * sample.wall else 0
+    return max(0, deadline - time.monotonic())
+
+
+def ratios(load: Load, pairs: Sequence[Sequence[Sample]]) -> Iterator[Ratio]:
+    for figure, target in load.targets.items():
+        values = [getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs]
+        name = {"rate": "speed", "cost": "processor time"}.get(figure, figure)
+        yield Ratio(f"{load.title}: {name}", values, target, more_is_better=figure == "rate")
+
+
+def _unit(load: Load, figure: str) -> str:
+    rate = "MB/s" if load.unit == "MB" else "requests/s"
+    return {"rate": rate, "cost": f"processor µs/{load.unit}"}.get(figure, f"µs {figure}")
+
+
+def _spread(values: Sequence[float]) -> str:
+    return f"{number(median(values))} ({number(min(values))} to {number(max(values))})"
+
+
+def _cores(samples: Sequence[Sample], who: str) -> str:
+    return f"{median(getattr(sample, who) / sample.wall for sample in samples):.2f}"
+
+
+def _summary(load: Load, samples: Sequence[Sample]) -> str:
+    figures = dict.fromkeys(["rate", "cost", *load.targets])
+    parts = [f"{_spread([getattr(each, name) for each in samples])} {_unit(load, name)}" for name in figures]
+    cores = ", ".join(f"{who} {_cores(samples, who)}" for who in ("broker", "client", "compiler"))
+    return f"{', '.join(parts)}; cores: {cores}"
+
+
+def _rows(load: Load, pairs: Sequence[Sequence[Sample]]) -> Iterator[list[str]]:
+    for figure, ratio in zip(load.targets, ratios(load, pairs), strict=True):
+        both = [_spread([getattr(pair[side], figure) for pair in pairs]) for side in (0, 1)]
+        target = (
+            f"{'>=' if ratio.more_is_better else '<='} {ratio.target:g}{'' if ratio.met else ', **missed**'}"
+        )
+        yield [load.title, _unit(load, figure), *both, _spread(ratio.values), target]
+
+
+def _details(load: Load, pairs: Sequence[Sequence[Sample]]) -> list[str]:
+    sides = list(zip(*pairs, strict=True))
+    rate, cost = (
+        " / ".join(number(median(getattr(sample, figure) for sample in side)) for side in sides)
+        for figure in ("rate", "cost")
+    )
+    cores = [" / ".join(_cores(side, who) for side in sides) for who in ("broker", "client", "compiler")]
+    return [load.title, f"{rate} {_unit(load, 'rate').removesuffix('/s')}", cost, *cores]
+
+
+def _profile(rivven: Rivven, turn: Turn, directory: Path) -> list[str]:
+    """One more turn under perf: the shares of the libraries, and of the functions that have a name."""
+    if shutil.which("perf") is None:
+        return ["perf is not installed", ""]
+    with profiled(measures.family(rivven.pid), directory / "perf.data") as hits:
+        sample = turn()
+    hits = [hit for hit in hits if 0 <= hit.time - sample.began <= sample.wall]
+    if not hits:
+        return ["perf took no samples", ""]
+    parts = Counter(hit.part for hit in hits)
+    functions = Counter(f"`{hit.function}`" for hit in hits if hit.function != "[unknown]")
+    return [
+        ", ".join(f"{name} {100 * count / len(hits):.0f} %" for name, count in counted.most_common(4))
+        for counted in (parts, functions)
+    ]
