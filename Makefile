@@ -19,10 +19,10 @@ MARKS ?= not slow and not nightly
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster test slow lint check coverage bench nightly pythons dist lock format clean
+.PHONY: help run cluster test slow lint check coverage bench bench-quick nightly pythons dist lock format clean
 
 help:  ## what can be made
-	@sed -n 's/^\([a-z]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
+	@sed -n 's/^\([a-z-]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
 
 run:  ## start a secure broker on 127.0.0.1:9092 in the foreground; data and client files are in ./data
 	@$(PYTHON) tools/environment.py run $(VENV)
@@ -55,10 +55,14 @@ coverage:  ## the unit tests, with a floor for line and branch coverage
 	@$(PYTHON) tools/environment.py dev $(VENV)
 	$(PYTEST) $(PARALLEL) -q --cov --timeout 600 tests/unit
 
-bench:  ## measure beside a minimal broker and Tansu; writes benches/RESULTS.md
-	@$(PYTHON) tools/environment.py bench $(VENV)
+bench:  ## measure beside Apache Kafka (needs Java and Maven); writes benches/RESULTS.md
+	@$(PYTHON) tools/environment.py test $(VENV)
 	$(PYTEST) -q benches --benchmark-enable --benchmark-only --benchmark-sort=name -p no:xdist
 	$(BIN)/python -m benches
+
+bench-quick:  ## name what is slower in this checkout (or NEW=commit) than in BASE=commit, by default HEAD
+	@$(PYTHON) tools/environment.py dev $(VENV)
+	$(BIN)/python -m benches.compare $(or $(BASE),HEAD) $(NEW)
 
 nightly: coverage pythons  ## every test, with 200 kill -9 runs, 10,000 power-loss seeds, 1,000 swaps of certificates, long fuzzing
 	@$(PYTHON) tools/environment.py test $(VENV)

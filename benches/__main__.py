@@ -18,14 +18,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benches", description=__doc__)
     names = [
         "kafka",
-        "latency",
-        "throughput",
+        "growth",
         "stalls",
         "turns",
         "dirty_partitions",
         "start_and_idle",
         "compaction",
-        "ten_thousand_partitions",
         "authorisation",
         "encryption",
         "record_checks",

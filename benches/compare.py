@@ -1,4 +1,4 @@
-"""Compares the broker of this checkout with another: `python -m benches.compare COMMIT_OR_DIRECTORY`.
+"""Compares two commits or checkouts, and names what got slower. `make bench-quick` calls it.
 
 It measures the broker's processor time, which other work on the machine disturbs far less than the clock.
 Both brokers use the Python and the packages of this environment, so that only the code differs. Linux only.
@@ -7,34 +7,45 @@ Both brokers use the Python and the packages of this environment, so that only t
 from __future__ import annotations
 
 import argparse
+import json
 import shlex
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from benches import measures
-from benches.brokers import RELAXED, Rivven
-from benches.report import Report, commit_of
-from benches.wire import error_codes, fetch_request, produce_request, request_of
-from rivven.records.batch import Record, build_batch
+from benches.brokers import Rivven
+from benches.loads import MANY_CONNECTIONS, select
+from benches.report import Report, commit_of, number, table
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.connection import Account
 from tools.native import COMPILED, SOURCE, compile_native
 
 ROOT = Path(__file__).parent.parent
 PAIRS = 10
-ROUNDS = 4
-"""The brokers of a pair take turns so often. The best round counts, since a disturbance only adds time."""
-RECORD_BYTES, BATCH_RECORDS, BATCHES = 1024, 64, 512
-FETCH_BATCHES = 8
-SINGLE_REQUESTS = 500
-GIGABYTES = RECORD_BYTES * BATCH_RECORDS * BATCHES / 1e9
+PAIRS_OF_A_PROCESS = 3
+"""Then new brokers start, because one process can be a little slower than another for all its life."""
+SECONDS = 0.1
+ROWS = (
+    "connections-500",
+    "connections-synced-50",
+    "latency",
+    "parked-1000",
+    "produce-1",
+    "produce-synced-12",
+    "produce-tls-1",
+    "fetch-12",
+    "fetch-tls",
+    "recompress",
+)
+"""One of each kind."""
+NOTICEABLE = 1.03
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,84 +66,79 @@ class Candidate:
         path.chmod(0o700)
 
 
-def compare(report: Report, group: str, base: Candidate, new: Candidate, pairs: int = PAIRS) -> None:
-    """Report the medians of both, and the median and quartiles of their ratio within a pair."""
-    runs: dict[Candidate, list[dict[str, float]]] = {base: [], new: []}
+def compare(
+    report: Report,
+    group: str,
+    base: Candidate,
+    new: Candidate,
+    pairs: int = PAIRS,
+    rows: Sequence[str] = ROWS,
+) -> list[str]:
+    """Report the medians of both, and the ratio within a pair. Returns what got slower."""
+    found: dict[str, measures.Pair] = defaultdict(lambda: measures.Pair([], []))
+    starts = max(1, pairs // PAIRS_OF_A_PROCESS)
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
-        for number in range(pairs + 1):
-            order = (base, new) if number % 2 else (new, base)
-            measured = _pair(order, Path(directory), ROUNDS if number else 1)
-            if number:  # the first pair compiles the bytecode
-                for candidate, seconds in zip(order, measured, strict=True):
-                    runs[candidate].append(seconds)
-    for case in runs[base][0]:
-        for candidate, results in runs.items():
-            milliseconds = 1000 * statistics.median(result[case] for result in results)
-            report.add(group, candidate.name, case, milliseconds, "ms processor time")
-        ratios = [after[case] / before[case] for before, after in zip(runs[base], runs[new], strict=True)]
+        for start in range(starts):
+            with _started(base, Path(directory)) as first, _started(new, Path(directory)) as second:
+                for load in select(rows):
+                    costs = found[f"{load.title}, µs/{load.unit}"]
+                    with load.prepared(first, SECONDS) as before, load.prepared(second, SECONDS) as after:
+                        turns = [(before, costs.first), (after, costs.second)]
+                        for turn, _ in turns:  # This warms them up.
+                            turn()
+                        for _ in range(start, pairs, starts):
+                            for turn, values in turns if len(costs.first) % 2 else reversed(turns):
+                                values.append(turn().cost)
+            print(f"{len(costs.first)} of {pairs} pairs", flush=True)
+    lines = []
+    for case, costs in found.items():
+        ratios = [after / before for before, after in zip(*costs, strict=True)]
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
-        report.add(
-            group, new.name, f"{case}, to {base.name}", middle, f"x (quartiles {low:.2f} to {high:.2f})"
+        medians = [number(statistics.median(values)) for values in costs]
+        lines.append([case, *medians, f"{middle:.2f} ({low:.2f} to {high:.2f})", verdict(ratios)])
+    slower = [line[0].rpartition(",")[0] for line in lines if line[-1] == "slower"]
+    head = ["processor time", base.name, new.name, "ratio (quartiles)", "verdict"]
+    report.section(
+        group, f"{table(head, lines)}\n\nSlower in {pairs} pairs: {'; '.join(slower) or 'nothing'}."
+    )
+    return slower
+
+
+def verdict(ratios: Sequence[float]) -> str:
+    """A difference counts if nine of ten pairs show it, which chance does once in a hundred times."""
+    for word, values in (("slower", ratios), ("faster", [1 / ratio for ratio in ratios])):
+        if (
+            10 * sum(value > 1 for value in values) >= 9 * len(values)
+            and statistics.median(values) > NOTICEABLE
+        ):
+            return word
+    return "within the spread"
+
+
+@contextmanager
+def _started(candidate: Candidate, directory: Path) -> Iterator[Rivven]:
+    with tempfile.TemporaryDirectory(dir=directory) as home:
+        broker = Rivven(
+            Path(home), FOR_EARLIER_COMMITS, extra={"admin": {"enabled": False}, **MANY_CONNECTIONS}
         )
+        shipped = broker.shipped
+        shipped.program = directory / "program"
+        candidate.write_program(shipped.program)
+        # Each makes its own data directory, because older code may not read ours.
+        command = [shipped.program, "server", "init", "--config", shipped.config_path, "--admin", "admin"]
+        made = subprocess.check_output([*command, "-o", "json"], cwd=home, stderr=subprocess.PIPE)
+        shipped.admin = Account("admin", json.loads(made)["password"])
+        with shipped:
+            yield broker
 
 
-def _pair(candidates: Sequence[Candidate], directory: Path, rounds: int) -> list[dict[str, float]]:
-    """Start a new broker of each candidate; the processor seconds of each for every case."""
-    brokers, results = [], []
-    with ExitStack() as stack:
-        for candidate in candidates:
-            home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-            broker = Rivven(
-                home,
-                settings=FOR_EARLIER_COMMITS,
-                protocols=("ssl", "plaintext"),
-                extra={"admin": {"enabled": False}},
-            )
-            broker.shipped.program = directory / "program"
-            candidate.write_program(broker.shipped.program)
-            # With a password set, our `server init` is not run: older code may not read what it writes.
-            broker.shipped.admin = Account("admin", "unused")
-            stack.enter_context(broker.shipped)
-            brokers.append(broker)
-            results.append({"start": measures.processor_seconds(broker.pid)})
-        for number in range(rounds):
-            for broker, best in zip(brokers, results, strict=True):
-                for case, seconds in _round(broker, f"round-{number}"):
-                    best[case] = min(seconds, best.get(case, seconds))
-    return results
-
-
-def _round(broker: Rivven, topic: str) -> Iterator[tuple[str, float]]:
-    now_ms = time.time_ns() // 1_000_000
-    records = [Record(number, now_ms, None, bytes(RECORD_BYTES)) for number in range(BATCH_RECORDS)]
-    batch = bytes(build_batch(records))
-    broker.make_topic(topic, 1, RELAXED)
-    measures.warm_memory(2 * len(batch) * BATCHES)
-    yield "1 GB produced", _produce(broker, topic, request_of(topic, 1, batch), BATCHES) / GIGABYTES
-    for protocol in ("plaintext", "ssl"):
-        yield f"1 GB fetched, {protocol}", _fetch(broker, protocol, topic, len(batch)) / GIGABYTES
-    seconds = _produce(broker, topic, produce_request(topic, 1, bytes(100)), SINGLE_REQUESTS)
-    yield "1,000 requests of one record", seconds * 1000 / SINGLE_REQUESTS
-    broker.drop_topic(topic)
-
-
-def _fetch(broker: Rivven, protocol: str, topic: str, batch_bytes: int) -> float:
-    size = FETCH_BATCHES * batch_bytes
-    with measures.wire(broker.connection(protocol)) as client:
-        before = measures.processor_seconds(broker.pid)
-        for offset in range(0, BATCHES * BATCH_RECORDS, FETCH_BATCHES * BATCH_RECORDS):
-            if len(client.call(fetch_request(topic, offset, size))) < size:
-                raise RuntimeError("fetch gave too few records")
-        return measures.processor_seconds(broker.pid) - before
-
-
-def _produce(broker: Rivven, topic: str, request: bytes, times: int) -> float:
-    with measures.wire(broker.connection("plaintext")) as client:
-        before = measures.processor_seconds(broker.pid)
-        for _ in range(times):
-            if error_codes(client.call(request), topic, 1) != {0}:
-                raise RuntimeError("produce was refused")
-        return measures.processor_seconds(broker.pid) - before
+def _candidate(name: str, directory: Path) -> Candidate:
+    checkout = Path(name).resolve()
+    if (checkout / "rivven" / "__main__.py").exists():
+        return Candidate("this checkout" if checkout == ROOT else commit_of(checkout), checkout)
+    directory.mkdir()
+    _export(name, directory)
+    return Candidate(name, directory)
 
 
 def _export(commit: str, directory: Path) -> None:
@@ -145,29 +151,33 @@ def _export(commit: str, directory: Path) -> None:
 
 
 def main() -> None:
-    """Print the comparison, and with `--record` write it to RESULTS.md."""
+    """Print the comparison, and with `--record` write it to RESULTS.md. Exits with 1 if a row is slower."""
     parser = argparse.ArgumentParser(prog="python -m benches.compare", description=__doc__)
     parser.add_argument("base", help="a commit of this repository, or the directory of another checkout")
+    parser.add_argument("new", nargs="?", default=str(ROOT), help="the same; by default this checkout")
+    parser.add_argument("--rows", nargs="+", default=ROWS, help="the loads, such as fetch-12 or parked")
     parser.add_argument("--pairs", type=int, default=PAIRS, help="how often each broker runs")
     parser.add_argument("--record", action="store_true", help="write the result files")
     given = parser.parse_args()
     if given.pairs < 2:
         parser.error("a spread needs at least 2 pairs")
+    try:
+        select(given.rows)
+    except ValueError as error:
+        parser.error(str(error))
     report = Report("make bench")
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
-        checkout = Path(given.base).resolve()
-        if (checkout / "rivven" / "__main__.py").exists():
-            base = Candidate(commit_of(checkout), checkout)
-        else:
-            base = Candidate(given.base, Path(directory))
-            _export(given.base, base.checkout)
-        new = Candidate("this checkout", ROOT)
+        base, new = (
+            _candidate(given.base, Path(directory, "base")),
+            _candidate(given.new, Path(directory, "new")),
+        )
         for candidate in (base, new):
             if not (candidate.checkout / COMPILED).exists():
                 report.note(f"comparison: {candidate.name} runs without compiled record checks")
-        compare(report, "beside another commit", base, new, given.pairs)
+        slower = compare(report, "beside another commit", base, new, given.pairs, given.rows)
     if given.record:
         report.write(ROOT / "benches")
+    sys.exit(1 if slower else 0)
 
 
 if __name__ == "__main__":

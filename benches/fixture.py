@@ -1,5 +1,4 @@
-"""What a test waits for a broker: `rivven.testing`, beside Tansu's binary and Apache Kafka in the same
-run."""
+"""What a test waits for a broker: `rivven.testing`, beside Apache Kafka in the same run."""
 
 from __future__ import annotations
 
@@ -8,12 +7,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from statistics import median
 
-from benches.brokers import Tansu, tansu_binary
 from benches.report import Report
 from rivven.testing import Broker
 from rivven_client import sync
@@ -43,7 +40,7 @@ def run(report: Report) -> None:
     users = {"shop": "any password"}
     starts: dict[str, list[float]] = {}
     resets: list[float] = []
-    tansu, java = tansu_binary(), java_programs()[0]
+    java = java_programs()[0]
     for number in range(ROUNDS):
         for name, options in (("plaintext", {}), ("TLS and SCRAM", {"tls": True, "users": users})):
             broker = Broker(topics=["orders"], **options)  # type: ignore[arg-type]
@@ -57,13 +54,9 @@ def run(report: Report) -> None:
                 resets.append(milliseconds(broker.reset))
             broker.stop()
         with tempfile.TemporaryDirectory() as directory:
-            if tansu is not None:
-                starts.setdefault("Tansu|plaintext", []).append(
-                    _peer(lambda: _Stopped(tansu, Path(directory)))
-                )
             if java is not None and number < ROUNDS // 4:
                 kafka = ApacheKafka(Path(directory) / "kafka", java.tool_command)
-                starts.setdefault("Apache Kafka|plaintext", []).append(_peer(lambda: kafka))  # noqa: B023
+                starts.setdefault("Apache Kafka|plaintext", []).append(_peer(kafka))
     for name, measured in starts.items():
         who, _, how = name.partition("|")
         target = "400" if how.startswith("TLS") else ""
@@ -78,24 +71,9 @@ def run(report: Report) -> None:
         report.add("broker for tests", "Python", f"start and only import {name}", spent, "ms")
 
 
-class _Stopped:
-    """Tansu as a context manager."""
-
-    def __init__(self, binary: str, directory: Path) -> None:
-        self._binary, self._directory = binary, directory
-
-    def __enter__(self) -> _Stopped:
-        self._tansu = Tansu(self._binary, self._directory)
-        self.bootstrap = self._tansu.connection("plaintext").bootstrap
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._tansu.stop()
-
-
-def _peer(make: Callable[[], AbstractContextManager[_Stopped | ApacheKafka]]) -> float:
+def _peer(peer: ApacheKafka) -> float:
     started = time.perf_counter()
-    with make() as peer:
+    with peer:
         with sync.Admin(servers=peer.bootstrap, tls=False) as admin:
             admin.create_topic("orders", partitions=1)
         return (time.perf_counter() - started) * 1000

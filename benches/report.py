@@ -17,6 +17,8 @@ import confluent_kafka
 from benches.librdkafka import CLIENT_NICENESS
 
 HEADLINE = "beside Apache Kafka"
+WORST_ROWS = 3
+_MACHINE = "{date}, commit {commit}, {processor}, Python {python}, load average {load average at the start}."
 _LOAD_AT_START = os.getloadavg()[0]  # above 0.5 other work disturbs the numbers, latencies and stalls most
 
 
@@ -81,24 +83,33 @@ class Report:
 
 
 def _markdown(command: str, groups: dict[str, Any], notes: list[str]) -> str:
-    lines = ["# Measurements", "", f"Written by `{command}`; do not edit. Each row is one run.", ""]
-    shown: dict[str, str] = {}
-    for group, measured in groups.items():
-        lines += ["", f"## {group}", ""]
-        if measured["machine"] != shown:
-            shown = measured["machine"]
-            lines += [*(f"- {name}: {value}" for name, value in shown.items()), ""]
-        if "text" in measured:
-            lines.append(measured["text"])
-            continue
-        rows = sorted((Row(**row) for row in measured["rows"]), key=lambda row: row.case)
-        lines += ["| case | broker | value | unit | target |", "| --- | --- | ---: | --- | --- |"]
-        lines += [
-            f"| {row.case} | {row.broker} | {number(row.value)} | {row.unit} | {row.target} |" for row in rows
-        ]
+    parts = [
+        "# Measurements",
+        f"Written by `{command}`; do not edit. [results.json](results.json) has every row.",
+    ]
+    for group in sorted(groups, key=lambda name: (name != HEADLINE, name != "growth")):
+        measured = groups[group]
+        text = measured.get("text") or _condensed([Row(**row) for row in measured["rows"]])
+        parts += [f"## {group[0].upper()}{group[1:]}", text, _MACHINE.format_map(measured["machine"])]
     if notes:
-        lines += ["", "## Notes", "", *(f"- {note}" for note in notes)]
-    return "\n".join(lines) + "\n"
+        parts += ["## Notes", "\n".join(f"- {note}" for note in notes)]
+    return "\n\n".join(parts) + "\n"
+
+
+def _condensed(rows: list[Row]) -> str:
+    """One line for each case. A long list under one upper limit shows only its worst cases."""
+    judged, remark = [row for row in rows if row.target], ""
+    limits = {row.target for row in judged}
+    if len(judged) > WORST_ROWS and len(limits) == 1 and limits.pop().startswith("<="):
+        worst = [row.case for row in sorted(judged, key=lambda row: -row.value)[:WORST_ROWS]]
+        rows = [row for case in worst for row in rows if row.case == case]
+        remark = f"The worst {WORST_ROWS} of {len(judged)} cases.\n\n"
+    cases: dict[str, list[str]] = {}
+    several = len({row.broker for row in rows}) > 1
+    for row in rows:
+        name, target = f"{row.broker}: " if several else "", f" (target {row.target})" if row.target else ""
+        cases.setdefault(row.case, []).append(f"{name}{number(row.value)} {row.unit}{target}")
+    return remark + table(["case", "figures"], [[case, "; ".join(cells)] for case, cells in cases.items()])
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:

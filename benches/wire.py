@@ -53,13 +53,6 @@ def request_of(topic: str, partitions: int, batch: bytes, acks: int = -1) -> byt
     return struct.pack(">i", len(frame)) + frame
 
 
-def fetch_request(topic: str, offset: int, size: int) -> bytes:
-    """A framed Fetch of version 4 for at most `size` bytes of partition 0."""
-    body = struct.pack(">iiiibih", -1, 0, 1, size, 0, 1, len(topic)) + topic.encode()
-    frame = _HEAD.pack(1, 4, 1, -1) + body + struct.pack(">iiqi", 1, 0, offset, size)
-    return struct.pack(">i", len(frame)) + frame
-
-
 def error_codes(answer: bytes, topic: str, partitions: int) -> set[int]:
     """The error codes in a Produce answer (without its size)."""
     at = 4 + 4 + 2 + len(topic.encode()) + 4

@@ -5,7 +5,7 @@ not import the project. It installs exactly what the locks name (`--require-hash
 they have not changed since. An environment whose installation was interrupted, or that came along with a
 moved or copied folder, is made anew.
 Usage: `python3 tools/environment.py TARGET [DIRECTORY]`, the directory being `.venv` in the project. The
-targets are `run` and `dev`, the same with the Raft engine as `cluster` and `test`, and `bench`.
+targets are `run` and `dev`, and the same with the Raft engine as `cluster` and `test`.
 """
 
 from __future__ import print_function
@@ -30,29 +30,21 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 REQUIRED = {
     "run": ["requirements-build.lock", "requirements.lock"],
     "dev": ["requirements-build.lock", "requirements-dev.lock"],
-    "bench": ["requirements-build.lock", "requirements-dev.lock"],
 }
 # Lock files that install where there is a wheel for this Python and platform, and what happens elsewhere.
 OPTIONAL = {
     "run": ["requirements-uvloop.lock"],
     "dev": ["requirements-uvloop.lock", "requirements-oracle.lock", "requirements-fuzz.lock"],
-    "bench": [
-        "requirements-uvloop.lock",
-        "requirements-oracle.lock",
-        "requirements-fuzz.lock",
-        "requirements-peer.lock",
-    ],
 }
 WITHOUT = {"requirements-uvloop.lock": "the broker runs on asyncio"}
 # Each set includes the ones after it: a development environment can run the broker.
 INCLUDES = {
     "run": ["run"],
     "dev": ["run", "dev"],
-    "bench": ["run", "dev", "bench"],
 }
 
 # The targets that also get the Raft engine, each with its set of packages. Only `cluster` fails without it.
-WITH_ENGINE = {"cluster": "run", "test": "dev", "bench": "bench"}
+WITH_ENGINE = {"cluster": "run", "test": "dev"}
 ENGINE_LOCK = "requirements-engine.lock"
 ENGINE_SOURCES = ("native/*.toml", "native/Cargo.lock", "native/*.pyi", "native/src/*.rs")
 RUST_MIN = (1, 85)
@@ -359,7 +351,7 @@ def interrupt(number, _frame):
 
 def main(arguments):
     if len(arguments) not in (1, 2) or arguments[0] not in [*INCLUDES, *WITH_ENGINE]:
-        fail("usage: python3 tools/environment.py run|cluster|dev|test|bench [DIRECTORY]")
+        fail("usage: python3 tools/environment.py run|cluster|dev|test [DIRECTORY]")
     target = arguments[0]
     for number in SIGNALS:
         signal.signal(number, interrupt)

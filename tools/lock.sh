@@ -15,5 +15,4 @@ compile requirements-engine.lock --group engine
 compile requirements-uvloop.lock --group uvloop -c requirements-dev.lock
 compile requirements-oracle.lock --group oracle -c requirements-dev.lock
 compile requirements-fuzz.lock --group fuzz -c requirements-dev.lock
-compile requirements-peer.lock --group peer -c requirements-dev.lock
 compile tests/ecosystem/tools/quix/requirements.lock tests/ecosystem/tools/quix/requirements.in
