@@ -30,7 +30,8 @@ PARTITIONS_OF_A_TOPIC = 100
 METHOD = f"""\
 Times are the broker's processor time, from one run. "Job" is how much more there is to do; a ratio above
 {TOLERANCE:g} times that is bold. Segments of the large topic are sparse files with valid batches of 10 MB, so
-its figures include no time of a disk, and its indexes are small. A crash is `kill -9`."""
+its figures include no time of a disk, and its indexes are small. A crash is `kill -9`. Removing a rule
+is not in the table: it arranges all rules anew, so its time grows with their number."""
 
 Figures = Iterator[tuple[str, int, float]]
 """What was measured, by what factor its job grows, and the value."""

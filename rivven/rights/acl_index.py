@@ -26,12 +26,18 @@ class _Patterns:
     def __init__(self, rules: Iterable[AclBinding]) -> None:
         self.literal: dict[str, list[AclBinding]] = {}
         self.prefixed: dict[str, list[AclBinding]] = {}
+        self.lengths: list[int] = []
+        self.extend(rules)
+
+    def extend(self, rules: Iterable[AclBinding]) -> None:
+        lengths = set(self.lengths)
         for rule in rules:
             if rule.pattern_type is PatternType.LITERAL:
                 self.literal.setdefault(rule.resource_name, []).append(rule)
             elif rule.pattern_type is PatternType.PREFIXED:
                 self.prefixed.setdefault(rule.resource_name, []).append(rule)
-        self.lengths = sorted({len(prefix) for prefix in self.prefixed})
+                lengths.add(len(rule.resource_name))
+        self.lengths = sorted(lengths)
 
     def matching(self, name: str) -> Iterator[AclBinding]:
         """Rules whose pattern covers `name`: itself, the literal ``*``, and every prefix of it."""
@@ -52,7 +58,7 @@ class _Patterns:
 
 
 class AclIndex:
-    """An immutable set of rules, arranged for look-up."""
+    """A set of rules, arranged for look-up."""
 
     def __init__(self, bindings: Iterable[AclBinding]) -> None:
         groups: dict[tuple[str, str, int], list[AclBinding]] = {}
@@ -69,6 +75,14 @@ class AclIndex:
         self._filed = groups
         self._arranged: dict[tuple[str, str, int], _Patterns] = {}
         self._by_type: dict[int, _Patterns] = {}
+
+    def add(self, rule: AclBinding) -> None:
+        """Add a rule behind the others, without arranging those again."""
+        key = (rule.principal, canonical_host(rule.host), int(rule.resource_type))
+        self._filed.setdefault(key, []).append(rule)
+        for patterns in (self._arranged.get(key), self._by_type.get(rule.resource_type)):
+            if patterns is not None:
+                patterns.extend((rule,))
 
     def matching(
         self, principals: Iterable[str], host: str, resource_type: ResourceType, name: str

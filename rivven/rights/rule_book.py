@@ -71,6 +71,7 @@ class RuleBook:
         self._version: int | None = None
         self._bindings: Collection[AclBinding] | None = None
         self._remembered = 0
+        self._indexed: tuple[AclBinding, ...] = ()
         self.index = AclIndex(())
         self.views: dict[object, View] = {}
 
@@ -78,10 +79,20 @@ class RuleBook:
         """Load the current rules, and clear the cached answers if they have changed."""
         version, bindings = self._source()
         if version != self._version or bindings is not self._bindings:
-            self.index = AclIndex(bindings)
+            self._arrange(tuple(bindings))
             self._version = version
             self._bindings = bindings
             self.forget()
+
+    def _arrange(self, rules: tuple[AclBinding, ...]) -> None:
+        """A few rules behind the known ones are added. After any other change the index is built anew."""
+        known = len(self._indexed)
+        if len(rules) - known <= known // 10 and rules[:known] == self._indexed:
+            for rule in rules[known:]:
+                self.index.add(rule)
+        else:
+            self.index = AclIndex(rules)
+        self._indexed = rules
 
     def forget(self) -> None:
         """Forget every answer."""

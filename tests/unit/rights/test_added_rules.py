@@ -1,0 +1,50 @@
+"""A rule that is added extends the index, and decides as if the index had been built anew."""
+
+from __future__ import annotations
+
+import random
+
+from rivven.rights.authorizer import Action, Decision
+from rivven.rights.rule_book import RuleBook
+from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+
+NAMES = [letter * length for letter in "abc" for length in range(1, 6)]
+TOPIC, READ = ResourceType.TOPIC, Operation.READ
+
+
+def decisions(book: RuleBook) -> list[Decision]:
+    book.refresh()
+    view = book.views.get("ann") or book.view("ann", ("User:ann",), "::1")
+    return [book.decide_any(view, READ, TOPIC), *(view.decide(Action(READ, TOPIC, name)) for name in NAMES)]
+
+
+def test_additions_keep_the_index_and_every_change_is_obeyed() -> None:
+    chance = random.Random(1)
+    rules = [
+        AclBinding(TOPIC, str(n), PatternType.LITERAL, "User:bob", "*", READ, Permission.ALLOW)
+        for n in range(10)
+    ]
+
+    def new_book() -> RuleBook:
+        return RuleBook(
+            "acl",
+            lambda: (0, tuple(rules)),
+            lambda rule: (str(rule), ""),
+            allow_everyone_if_no_acl_found=True,
+        )
+
+    book = new_book()
+    decisions(book)
+    for _ in range(300):
+        index = book.index
+        if removed := len(rules) > 16:
+            del rules[chance.randrange(10, 16) :]
+        pattern = chance.choice([PatternType.LITERAL, PatternType.PREFIXED])
+        who, host = chance.choice(["User:ann", "User:bob", "User:*"]), chance.choice(["*", "0::1", "::2"])
+        permission = chance.choice([Permission.ALLOW, Permission.DENY])
+        rules.append(AclBinding(TOPIC, chance.choice(NAMES), pattern, who, host, READ, permission))
+        assert decisions(book) == decisions(new_book())
+        assert (book.index is not index) == removed
+    # As many rules as before, but not the same ones.
+    rules[0] = AclBinding(TOPIC, "*", PatternType.LITERAL, "User:ann", "*", READ, Permission.DENY)
+    assert decisions(book) == decisions(new_book())
