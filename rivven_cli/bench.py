@@ -25,6 +25,19 @@ BUSY_CORES = 0.9
 THOUSANDTHS = (500, 900, 990, 999)
 """The percentiles shown."""
 
+
+def _use_servers(ctx: click.Context, _option: click.Parameter, servers: str | None) -> None:
+    if servers and (session := ctx.find_object(Session)):
+        session.servers = servers
+
+
+_bootstrap = click.option(
+    "--bootstrap",
+    metavar="HOST:PORT",
+    expose_value=False,
+    callback=_use_servers,
+    help="The cluster to measure; the same as rivven --bootstrap-server.",
+)
 _topic = click.option(
     "--topic",
     metavar="NAME",
@@ -60,6 +73,7 @@ def bench() -> None:
 
 
 @bench.command("produce")
+@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -102,6 +116,7 @@ def produce(
 
 
 @bench.command("fetch")
+@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -131,6 +146,7 @@ def fetch(session: Session, topic: str | None, partitions: int, size: int, recor
 
 
 @bench.command("latency")
+@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -181,6 +197,7 @@ def latency(
 
 
 @bench.command("connections")
+@_bootstrap
 @_topic
 @_partitions
 @click.option(

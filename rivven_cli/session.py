@@ -39,6 +39,10 @@ class Session:
         """What --bootstrap-server says."""
         return self._servers
 
+    @servers.setter
+    def servers(self, servers: str | None) -> None:
+        self._servers = servers
+
     @property
     def admin_url(self) -> str | None:
         """What --admin-url says."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -104,7 +105,8 @@ def test_an_error_after_good_answers_is_seen(user: Connection, reference: Refere
 def test_one_request_after_another(
     reference: Reference, tmp_path: Path, arguments: list[str], figure: str, words: str
 ) -> None:
-    done = bench(reference.connection, tmp_path, *arguments, "--seconds", "0.5")
+    nowhere, servers = replace(reference.connection, bootstrap=""), reference.connection.bootstrap
+    done = bench(nowhere, tmp_path, *arguments, "--seconds", "0.5", "--bootstrap", servers)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
     assert found[figure]["max"] > 0
