@@ -17,7 +17,7 @@ from benches.plot import Ratio, plot
 from benches.profiles import profiled
 from benches.report import HEADLINE, Report, number, table
 
-ROUNDS, SECONDS = 5, 0.8
+ROUNDS, SECONDS = 5, 0.7
 WARM_COMPILER_CORES = 0.05
 """Kafka is warm when its compiler threads use less than this during a turn."""
 FIRST_WARM_UP_S, WARM_UP_S = 50, 9
@@ -61,6 +61,8 @@ def measure(
             with ExitStack() as prepared:
                 turns = [prepared.enter_context(load.prepared(broker, seconds)) for broker in brokers]
                 if not alone:
+                    if load.name.startswith("parked"):  # Few requests a second warm the code slowly.
+                        warm_up_s += 2 * WARM_UP_S * seconds
                     warm_up_s = _warm_up(turns[1], warm_up_s + WARM_UP_S * seconds)
                 turns[0]()
                 pairs = []
