@@ -6,6 +6,7 @@ What is not a row here is not offered, and ApiVersions lists exactly these rows.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from uuid import UUID
 
 from msgspec import Struct
@@ -35,6 +36,7 @@ from rivven.api import (
     transactions,
 )
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
+from rivven.api.repeated_produce import prepare_produce
 from rivven.api.share.rows import share_rows
 from rivven.api.streams.rows import streams_rows
 from rivven.api.table import UNAUDITED, Handler, Row, Table
@@ -129,7 +131,13 @@ def _session_rows(h: HandlerSet) -> list[Row]:
 
 def _data_rows(h: HandlerSet) -> list[Row]:
     return [
-        Row(ApiKey.PRODUCE, produce.PRODUCE_RULES, start=h.produce.start, topic_name=h.topic_name),
+        Row(
+            ApiKey.PRODUCE,
+            produce.PRODUCE_RULES,
+            start=h.produce.start,
+            topic_name=h.topic_name,
+            prepare=partial(prepare_produce, h.produce),
+        ),
         Row(ApiKey.FETCH, fetch.FETCH_RULES, h.fetch.fetch, failed=fetch.fetch_failed),
         Row(ApiKey.LIST_OFFSETS, offsets.LIST_OFFSETS_RULES, h.offsets.list_offsets),
         Row(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rivven.api.memory import Lease
+from rivven.api.prepared import PreparedFetch
 from rivven.api.session import Session
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
@@ -25,6 +26,8 @@ class RequestContext:
     """Response memory held by the answer; the connection releases it once the bytes have left."""
     fetched: dict[str, int] | None = None
     """The bytes of each topic in the answer to a ShareFetch, which has no names for the quotas."""
+    idle: PreparedFetch | None = None
+    """Set by a Fetch that has waited in vain, for the case that it comes again."""
 
     @property
     def request_id(self) -> str:

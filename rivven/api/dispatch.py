@@ -19,6 +19,7 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.gate import Gate, NotAuthenticated, Request
 from rivven.api.memory import Lease
+from rivven.api.prepared import HEAD_BYTES_MAX, PRODUCES_MAX, Buffers, Prepared, PreparedFetch
 from rivven.api.rules import DENIED_CODES, Open, Permission, Require, Split
 from rivven.api.session import Session
 from rivven.api.table import Row, Table
@@ -28,6 +29,7 @@ from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
 from rivven.core.turns import Scheduler, TimeSlice
 from rivven.errors import ErrorCode, RivvenError
+from rivven.identity.sasl import SaslState
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import (
     EncodedBody,
@@ -46,8 +48,6 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _log = logging.getLogger("rivven.api")
 
-Buffers = list[bytes | bytearray | memoryview]
-
 SHORT_BYTES = 1024
 """A request up to this size cannot name more than a piece can hold."""
 
@@ -61,6 +61,7 @@ PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
 """The first bytes of a Produce frame."""
 
 _API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs two calls.
+_AUTHENTICATED = SaslState.AUTHENTICATED
 
 PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
 """Makes an answer. The lease on its memory must be released once it has been sent."""
@@ -162,6 +163,9 @@ class KafkaRequest(Request):
 class Dispatch:
     """Applies the table to requests; holds no per-connection state."""
 
+    prepares = True
+    """Whether repeated requests may skip `perform` and `start`."""
+
     def __init__(
         self,
         table: Table,
@@ -187,14 +191,44 @@ class Dispatch:
         produced: Callable[[Buffers | None], None],
         mute: Callable[[int], None],
         failed: Callable[[], None],
-    ) -> PendingAnswer | None:
+    ) -> PendingAnswer | PreparedFetch | None:
         """Serve one frame. Raises ProtocolError when the connection must close.
 
         A short Produce is appended at once, and None is returned. `produced` gets its answer, possibly before
         this returns; after an unexpected error, `failed` is called instead. For any other frame, the
-        connection runs what is returned, and starts nothing else meanwhile. `mute` gets the milliseconds
-        for which a client that is over its quota must not be read.
+        connection runs or parks what is returned, and starts nothing else meanwhile. `mute` gets the
+        milliseconds for which a client that is over its quota must not be read.
         """
+        prepared, known = session.prepared, False
+        if (
+            prepared is not None
+            and prepared.subject is session.subject
+            and (session.exchange is None or session.exchange.state is _AUTHENTICATED)
+            and (session.expires_at_ms is None or not session.over)
+            and (self._throttling is None or not self._throttling.active)
+        ):
+            if prepared.fetch is not None and prepared.fetch.repeats(frame):
+                return prepared.fetch
+            start = frame[:HEAD_BYTES_MAX].tobytes()
+            for each in prepared.produces:
+                if start.startswith(each.head, 8) and start.startswith(each.start):
+                    if each.serve(frame, self._clock.now_ms(), produced, failed):
+                        return None
+                    known = True
+                    break
+        return self._decode(session, frame, produced, mute, failed, known=known)
+
+    def _decode(
+        self,
+        session: Session,
+        frame: memoryview,
+        produced: Callable[[Buffers | None], None],
+        mute: Callable[[int], None],
+        failed: Callable[[], None],
+        *,
+        known: bool,
+    ) -> PendingAnswer | None:
+        """Serve a frame that no prepared request took. `known` says that one has handed it back."""
         if frame[0:2] != PRODUCE_KEY or session.expects_raw_token:
             return partial(self._answer, session, frame, mute)
         try:
@@ -204,6 +238,10 @@ class Dispatch:
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
             return partial(self._finish, call, mute)
+        if not known and call.row.prepare is not None and (prepared := self._prepared(call)):
+            room = len(prepared.produces) < PRODUCES_MAX
+            if room and (made := call.row.prepare(call.context, call.request)):
+                prepared.produces.append(made)
 
         def respond(response: Any) -> None:
             try:
@@ -229,7 +267,22 @@ class Dispatch:
             call = self.accept(session, frame)
         except LongRequest:
             call = await self._accept_long(session, frame)
-        return await self._finish(call, mute) if isinstance(call, KafkaRequest) else (call, None)
+        if not isinstance(call, KafkaRequest):
+            return call, None
+        answer, lease = await self._finish(call, mute)
+        idle, call.context.idle = call.context.idle, None
+        if idle is not None and answer and (prepared := self._prepared(call)):
+            prepared.fetch = idle if idle.remember(frame, answer) else None
+        return answer, lease
+
+    def _prepared(self, call: KafkaRequest) -> Prepared | None:
+        """Where to keep this call for its repetitions, unless quotas or denials are part of it."""
+        if not self.prepares or call.usage is not None or call.denied:
+            return None
+        session, subject = call.context.session, call.access.subject
+        if session.prepared is None or session.prepared.subject is not subject:
+            session.prepared = Prepared(subject)
+        return session.prepared
 
     async def _finish(
         self, call: KafkaRequest, mute: Callable[[int], None]

@@ -15,7 +15,8 @@ from typing import Any, Protocol
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.fetch_sessions import TOPIC_IDS_SINCE, FetchSessions, TopicKey, asked_for
+from rivven.api.fetch_sessions import NO_SESSION, TOPIC_IDS_SINCE, FetchSessions, TopicKey, asked_for
+from rivven.api.idle_fetch import PARTITIONS_MAX, IdleFetch
 from rivven.api.listing import visible_names
 from rivven.api.memory import MemoryBudget
 from rivven.api.rules import Filter
@@ -23,6 +24,7 @@ from rivven.api.topology import LEADER_MOVED, Topology, read_replica
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.waiting import FetchWaiter
+from rivven.core.timer_wheel import TimerWheel
 from rivven.core.turns import this_turn
 from rivven.errors import (
     ErrorCode,
@@ -116,6 +118,20 @@ class _Wanted:
         """The partition failed, moved or lost the offset meanwhile: there is nothing to wait for."""
         return not self.partition.online or self.offset < self.partition.log_start_offset or self.moved
 
+    @property
+    def idle(self) -> bool:
+        """Whether the finished entry says that there is nothing to read, and that is still so."""
+        entry, partition = self.entry, self.partition
+        return (
+            not entry.error_code
+            and not entry.records
+            and self.offset >= self.bound
+            and entry.high_watermark == partition.high_watermark
+            and entry.log_start_offset == partition.log_start_offset
+            and partition.leads
+            and not self.must_answer
+        )
+
     def look(self, cap: int) -> int:
         """The number of bytes added since the last call."""
         partition, before = self.partition, self.available
@@ -146,6 +162,7 @@ class FetchHandler:
         self._budget = budget
         self._fetch_bytes_max = fetch_bytes_max
         self._metrics = observer
+        self._timers = TimerWheel()
 
     async def fetch(self, context: RequestContext, request: Any) -> Any:
         """Answer when min_bytes are there, something is wrong, or max_wait_ms passed."""
@@ -158,22 +175,36 @@ class FetchHandler:
         except RivvenError as error:
             return m.FetchResponse(error_code=error.code)
         if session is None:
-            return await self._answer(context, request, asked_for(request, by_id))
-        session.busy = True
-        try:
-            await this_turn().through(session.update(request))
-            response = await self._answer(context, request, session.asked())
-            await this_turn().through(session.leave_news(response))
-            response.session_id = self._sessions.keep(session, asyncio.get_running_loop().time())
-        finally:
-            session.busy = False
+            response, waited = await self._answer(context, request, asked_for(request, by_id))
+        else:
+            session.busy = True
+            try:
+                await this_turn().through(session.update(request))
+                response, waited = await self._answer(context, request, session.asked())
+                await this_turn().through(session.leave_news(response))
+                response.session_id = self._sessions.keep(session, asyncio.get_running_loop().time())
+            finally:
+                session.busy = False
+        if response.session_id == NO_SESSION:
+            session = None
+        if (
+            0 < len(waited) <= PARTITIONS_MAX
+            and response.session_id == request.session_id
+            and (session is None or not response.responses)
+            and request.max_wait_ms <= MAX_WAIT_MS
+            and not (request.rack_id and self._topology)  # A nearer follower may appear at any time.
+            and all(want.idle for want in waited)
+        ):
+            partitions = [want.partition for want in waited]
+            context.idle = IdleFetch(context, request, partitions, self._timers, self._sessions, session)
         return response
 
     async def _answer(
         self, context: RequestContext, request: Any, asked_for: Iterable[tuple[TopicKey, Any]]
-    ) -> Any:
-        """The answer about these partitions."""
+    ) -> tuple[Any, list[_Wanted]]:
+        """The answer about these partitions, and all of them if it had to wait."""
         response = m.FetchResponse()
+        waited: list[_Wanted] = []
         wanted: list[_Wanted] = []
         answer_now = denied = False
         committed_only, turn = request.isolation_level == READ_COMMITTED, this_turn()
@@ -211,11 +242,11 @@ class FetchHandler:
             and request.max_wait_ms > 0
             and await self._wait_for_bytes(context, wanted, request)
         ):
-            wanted = await _still_allowed(context, wanted)
+            waited, wanted = wanted, await _still_allowed(context, wanted)
         await self._read(context, request, wanted)
         if topology is not None:
             await _name_leaders(topology, context, response)
-        return response
+        return response, waited
 
     def _name_of(self, key: TopicKey) -> str | ErrorCode:
         if isinstance(key, str):
@@ -387,7 +418,9 @@ class FetchHandler:
                 buffers.extend(result.buffers)
                 size += result.size
                 offset = result.next_offset
-                if size < budget:
+                if size + result.next_size > budget:
+                    break
+                if size < budget and offset < upper_bound:
                     await asyncio.sleep(0)
             if transactions and buffers:
                 if want.moved or partition.log.transactions is not transactions:

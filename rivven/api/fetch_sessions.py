@@ -178,8 +178,18 @@ class FetchSessions:
             raise RivvenError("another request is next", ErrorCode.INVALID_FETCH_SESSION_EPOCH)
         if session.by_id != by_id:
             raise RivvenError("topics were named otherwise", ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR)
-        session.epoch = session.epoch + 1 if session.epoch < EPOCH_MAX else 1
+        session.epoch = session.epoch % EPOCH_MAX + 1
         return session
+
+    def expects(self, session: FetchSession, epoch: int) -> bool:
+        """Whether the session still exists, and a request with this epoch is its next."""
+        return session.epoch == epoch and not session.busy and self._sessions.get(session.id) is session
+
+    def repeat(self, session: FetchSession, now_s: float) -> int:
+        """Count an expected request that changed nothing, and return the epoch of the next."""
+        self._sessions[session.id] = self._sessions.pop(session.id)
+        session.epoch, session.used_s = session.epoch % EPOCH_MAX + 1, now_s
+        return session.epoch
 
     def keep(self, session: FetchSession, now_s: float) -> int:
         """The session id for the client's next request, or 0 if it must start again."""

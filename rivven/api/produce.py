@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require, Split
@@ -22,7 +23,9 @@ from rivven.api.transactions import known_code
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.replicas import Replicas
+from rivven.cluster.waiting import Committed
 from rivven.core.tasks import Tasks
+from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
 from rivven.log.workers import WorkerPool
 from rivven.log.writer import Appended
@@ -130,13 +133,15 @@ class ProduceHandler:
         self._admitting: dict[tuple[Partition, Producer], asyncio.Task[RivvenError | None]] = {}
         """The newest batch of each transactional producer that is not appended yet."""
         self._topology = topology
+        self.clustered = topology is not None
+        self.timers = TimerWheel()
         self._gaps = SequenceGaps()
-        self._limits = limits if limits.any else None
+        self.limits = limits if limits.any else None
         self._produced = produced
-        self._replicas = replicas
+        self.replicas = replicas
         self._workers = workers
         self._tasks = tasks
-        self._room = memoryview(bytearray(INLINE_INFLATED_MAX))
+        self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
 
     def start(self, context: RequestContext, request: Any, respond: Callable[[Any], None]) -> None:
         """Begin every partition's append; `respond` gets the response, or None for acks=0."""
@@ -178,10 +183,10 @@ class ProduceHandler:
     ) -> None:
         if acks not in (-1, 0, 1):
             raise RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
-        partition = self._replicas.leader(topic.name, data.index)
+        partition = self.replicas.leader(topic.name, data.index)
         if context.api_version >= TOPIC_IDS_SINCE and partition.topic_id.int != topic.topic_id.int:
             raise RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
-        if self._replicas.is_internal(topic.name):
+        if self.replicas.is_internal(topic.name):
             raise RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
         config = partition.log.config
@@ -193,9 +198,9 @@ class ProduceHandler:
         )
         if self._topology is not None and acks == -1:
             partition.check_replicas()
-        rules = rules_for(config, self._limits, context.now_ms)
+        rules = rules_for(config, self.limits, context.now_ms)
         codec = target_codec(header, config)
-        largest = check_inline(records, header, rules, self._room) if codec is None else None
+        largest = check_inline(records, header, rules, self.room) if codec is None else None
         pending.outstanding += 1
         pending.entries[id(entry)] = entry
         opened = None
@@ -342,15 +347,10 @@ class ProduceHandler:
         entry: Any,
     ) -> None:
         try:
-            if self._topology is not None:
-                self._gaps.check_first(partition, header, context.now_ms)
-            appended = partition.append(records, header, context.now_ms)
+            appended = self.append(partition, records, header, context.now_ms)
         except RivvenError as error:
-            if self._topology is not None:
-                error = self._gaps.answer(error, partition, header, context.now_ms)
             self._refuse(context, pending, entry, acks, error)
             return
-        self._produced(header.record_count, len(records))
         if acks == 0:
             del pending.entries[id(entry)]
             pending.finish_one()
@@ -364,10 +364,41 @@ class ProduceHandler:
             del pending.entries[id(entry)]
             pending.finish_one()
 
-        if acks == 1 and self._topology is not None:
+        self.when_acknowledgeable(partition, appended, acks, committed)
+
+    def append(self, partition: Partition, records: memoryview, header: BatchHeader, now_ms: int) -> Appended:
+        """Append a checked batch now. Raises the error for its producer."""
+        try:
+            if self.clustered:
+                self._gaps.check_first(partition, header, now_ms)
+            appended = partition.append(records, header, now_ms)
+        except RivvenError as error:
+            if self.clustered:
+                raise self._gaps.answer(error, partition, header, now_ms) from None
+            raise
+        self._produced(header.record_count, len(records))
+        return appended
+
+    def when_acknowledgeable(
+        self, partition: Partition, appended: Appended, acks: int, committed: Committed
+    ) -> None:
+        if acks == 1 and self.clustered:
             partition.when_stored(appended.last_offset, committed)
         else:
             partition.when_committed(appended.last_offset, committed)
+
+    def single_response(
+        self, context: RequestContext, name: str, topic_id: UUID, index: int, error: RivvenError | None
+    ) -> Any:
+        """The response about one partition, without offsets."""
+        entry = _Entry(index=index)
+        topic = _TopicEntry(name=name, topic_id=topic_id, partition_responses=[entry])
+        response = m.ProduceResponse(responses=[topic])
+        if error is not None:
+            _report(entry, error)
+            if self._topology is not None and error.code in LEADER_MOVED:
+                self._topology.name_leader(response, entry, name, index, context.session.listener)
+        return response
 
     @staticmethod
     def _refuse(

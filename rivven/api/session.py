@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from rivven.api.client_metrics.instance import ClientInstance
+from rivven.api.prepared import Prepared
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
@@ -67,6 +68,7 @@ class Session:
     """How the connection is told that its session has ended."""
     port: int = 0
     client_instance: ClientInstance | None = None
+    prepared: Prepared | None = None
     id: str = field(init=False)
 
     def __post_init__(self) -> None:

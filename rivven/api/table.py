@@ -13,6 +13,7 @@ from uuid import UUID
 
 from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
+from rivven.api.prepared import PreparedProduce
 from rivven.api.rules import ENTITIES, Filter, Open, Require, Rule, Split
 from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS, ApiKey
@@ -102,6 +103,8 @@ class Row:
     audited: Audited | None = None
     topic_name: Callable[[UUID], str | None] = dataclasses.field(default=lambda _topic_id: None)
     """Finds the name for a `Split`, in the versions that have topic ids instead."""
+    prepare: Callable[[RequestContext, Any], PreparedProduce | None] | None = None
+    """Prepares a Produce for its repetitions, which then do not reach `start`."""
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False, default=())
     """The rules for a request without a transactional id, if they are fewer."""
     entities: dict[ResourceType, EntityField] = dataclasses.field(init=False, default_factory=dict)

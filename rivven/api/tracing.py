@@ -60,7 +60,7 @@ class RequestTracing:
         rows = dict(table.rows)
         produce, fetch = rows[ApiKey.PRODUCE], rows[ApiKey.FETCH]
         assert produce.start is not None and fetch.handler is not None
-        rows[ApiKey.PRODUCE] = replace(produce, start=partial(self._produce, produce.start))
+        rows[ApiKey.PRODUCE] = replace(produce, start=partial(self._produce, produce.start), prepare=None)
         rows[ApiKey.FETCH] = replace(fetch, handler=partial(self._fetch, fetch.handler))
         return Table(list(rows.values()))
 

@@ -13,7 +13,7 @@ from functools import partial
 from uuid import UUID
 
 from rivven.cluster.metadata.rows import Row
-from rivven.cluster.waiting import Committed, CommitWaiters, FetchWaiter
+from rivven.cluster.waiting import Committed, CommitWaiters, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reading import ReadResult
@@ -73,7 +73,7 @@ class Partition:
         self.offline_listener: Callable[[], None] | None = None
         """Called once when the log goes offline, which makes earlier answers about it stale."""
         self._commit_waiters: CommitWaiters | None = None
-        self._fetch_waiters: set[FetchWaiter] | None = None
+        self._fetch_waiters: set[Wakeable] | None = None
         self._slots: deque[AppendSlot] | None = None
         self.attach(log)
 
@@ -240,13 +240,13 @@ class Partition:
         """Call back when acks=1 may be answered for `last_offset`."""
         self.when_committed(last_offset, callback)
 
-    def add_fetch_waiter(self, waiter: FetchWaiter) -> None:
+    def add_fetch_waiter(self, waiter: Wakeable) -> None:
         """Wake this fetch at every move of the high watermark until removed."""
         if self._fetch_waiters is None:
             self._fetch_waiters = set()
         self._fetch_waiters.add(waiter)
 
-    def remove_fetch_waiter(self, waiter: FetchWaiter) -> None:
+    def remove_fetch_waiter(self, waiter: Wakeable) -> None:
         """Stop waking; unknown waiters are ignored."""
         if self._fetch_waiters is not None:
             self._fetch_waiters.discard(waiter)
@@ -272,11 +272,12 @@ class Partition:
             self.high_watermark = end
             if self._commit_waiters:
                 self._commit_waiters.committed(end)
-        if not log.online and self._commit_waiters:
+        offline = not log.online
+        if offline and self._commit_waiters:
             self._commit_waiters.fail(StorageFailed("the log of this partition is offline"))
-        if not log.online and self.offline_listener is not None:
+        if offline and self.offline_listener is not None:
             self.offline_listener()
-        if moved or not log.online:
+        if self._fetch_waiters and (moved or offline):
             self._wake_fetches()
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:

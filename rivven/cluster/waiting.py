@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from typing import Protocol
 
 from rivven.errors import RivvenError
 
@@ -52,6 +53,12 @@ class CommitWaiters:
             self._waiters = deque(waiter for waiter in self._waiters if waiter[0] < from_offset)
         for _, callback in failed:
             callback(error)
+
+
+class Wakeable(Protocol):
+    """What a partition tells when it has moved, gone offline or been deleted."""
+
+    def wake(self, partition: object, /) -> None: ...
 
 
 class FetchWaiter:

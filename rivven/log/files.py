@@ -21,6 +21,7 @@ from typing import Literal, Protocol, TypeVar
 
 from rivven.log.descriptors import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
+from rivven.records.memory import uncleared
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""
@@ -203,7 +204,7 @@ class OsFile:
     def read_cached(self, size: int, position: int) -> memoryview | None:
         if not _NOWAIT:
             return None
-        buffer = bytearray(size)
+        buffer = uncleared(size)
         try:
             got = os.preadv(self._fd, (buffer,), position, _NOWAIT)
         except OSError as error:

@@ -38,6 +38,8 @@ class ReadResult(NamedTuple):
     size: int
     first_offset: int
     next_offset: int
+    next_size: int = 0
+    """The size of the following batch if it was seen, which spares a read that it would not fit into."""
 
 
 class SegmentRead(NamedTuple):
@@ -116,7 +118,7 @@ def _take(
     stop = min(len(chunk), at + max(max_bytes, size))
     end = at + size
     next_offset = base + delta + 1
-    unpack = _frame.unpack_from
+    unpack, after = _frame.unpack_from, end
     while end + _FRAME_BYTES <= stop:
         following, length, delta = unpack(chunk, end)
         after = end + length + _LENGTH_AFTER
@@ -127,4 +129,4 @@ def _take(
         end = after
         next_offset = following + delta + 1
     taken = memoryview(chunk)[at:end]
-    return SegmentRead(ReadResult([taken], end - at, base, next_offset), chunk_position + end)
+    return SegmentRead(ReadResult([taken], end - at, base, next_offset, after - end), chunk_position + end)

@@ -126,7 +126,7 @@ class LogWriter:
             stamped = now_ms
         patch_offset_and_epoch(batch, base, store.leader_epoch)
         self._place(loaded, batch, header, base, stamped, now_ms)
-        return Appended(base, base + header.last_offset_delta, stamped, False)
+        return tuple.__new__(Appended, (base, base + header.last_offset_delta, stamped, False))
 
     def _place(
         self, loaded: LoadedLog, batch: memoryview, header: BatchHeader, base: int, stamped: int, now_ms: int
@@ -143,7 +143,7 @@ class LogWriter:
             if segment.seal is not None:
                 size += SEGMENT_HEADER_BYTES
         timestamp = header.max_timestamp if stamped < 0 else stamped
-        queued = self._write(loaded, Queued(batch, segment, size, last + 1))
+        queued = self._write(loaded, batch, segment, size, last + 1)
         before = (segment.max_timestamp, segment.max_timestamp_offset, segment.unindexed_bytes)
         segment.note(last, size, timestamp, config.index_interval_bytes)
         old = None
@@ -182,35 +182,44 @@ class LogWriter:
             with suppress(StorageFailed):  # The next marker tries again.
                 self.roll(now_ms)
 
-    def _write(self, loaded: LoadedLog, batch: Queued) -> Queued | None:
+    def _write(
+        self, loaded: LoadedLog, batch: memoryview, segment: Segment, size: int, end: int
+    ) -> Queued | None:
         """Write now, or return what to queue. Raises KAFKA_STORAGE_ERROR, with the file as it was."""
         context = self._context
-        segment = batch.segment
         segment.seals += 1
         if (
-            batch.size >= context.limits.thread_write_bytes
+            size >= context.limits.thread_write_bytes
             or context.slow
             or not self._queue.idle
             or self.disturbed
         ):
-            return batch
+            return Queued(batch, segment, size, end)
         try:
             file = context.cache.get(segment.data)
         except OSError as error:
             raise self._store.refused(error, "open a segment") from error
         started = context.clock.monotonic()
+        sealed = None if segment.seal is None else Queued(batch, segment, size, end)
         try:
-            write_one(file, context.frames, batch)
+            if sealed is not None:
+                sealed.seal_with(context.frames, new_nonces(1)[0])
+            try:
+                written = file.write((batch if sealed is None else sealed.stored,), segment.end_position)
+            except OSError as error:
+                raise _cut_back(file, segment.end_position, error, 0) from error
+            if written != size:
+                _finish(file, [sealed or Queued(batch, segment, size, end)], written, 0)
         except WriteFailed as failure:
             if failure.fatal:
                 context.committer.fail(failure.error)
             raise self._store.refused(failure.error, "write") from failure
         if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
             context.note_slow_write()
-        if segment not in loaded.dirty:
-            loaded.dirty.add(segment, file)
-        if batch.plain:
-            self._keep_hot(batch)
+        loaded.dirty.add(segment, file)
+        if sealed is not None:
+            sealed.written(context.frames)
+            self._keep_hot(sealed)
         return None
 
     def _keep_hot(self, batch: Queued) -> None:
@@ -816,18 +825,6 @@ def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued])
         for batch in group:
             batch.written(frames)
         done += len(group)
-
-
-def write_one(file: File, frames: FrameBuffers, batch: Queued) -> None:
-    """Write one batch. Raises WriteFailed."""
-    _seal([batch], frames)
-    try:
-        written = file.write((batch.stored,), batch.position)
-    except OSError as error:
-        raise _cut_back(file, batch.position, error, 0) from error
-    if written != batch.size:
-        _finish(file, [batch], written, 0)
-    batch.written(frames)
 
 
 def _together(batches: Sequence[Queued], start: int) -> list[Queued]:

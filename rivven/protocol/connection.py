@@ -61,7 +61,6 @@ class Connection:
     __slots__ = (
         "_allocation",
         "_buffer",
-        "_expected",
         "_filled",
         "_frame",
         "_held",
@@ -75,7 +74,9 @@ class Connection:
         "_pool",
         "_prefix",
         "_scratch",
+        "expected_bytes",
         "failure",
+        "pending",
     )
 
     def __init__(
@@ -100,7 +101,10 @@ class Connection:
         self._buffer: bytearray | None = None
         self._frame: memoryview | None = None
         self._filled = 0
-        self._expected = 0
+        self.expected_bytes = 0
+        """The announced size of the incoming frame, or 0 between frames. The driver reserves memory by it."""
+        self.pending = 0
+        """Requests handed out whose answers have not left yet."""
         self._next_sequence = 0
         self._next_answer = 0
         self._held: dict[int, Sequence[Buffer] | None] = {}
@@ -109,19 +113,9 @@ class Connection:
         """An error after the complete frames of the last read. The driver starts those, then closes."""
 
     @property
-    def pending(self) -> int:
-        """Requests handed out whose answers have not left yet."""
-        return self._next_sequence - self._next_answer
-
-    @property
     def buffered_bytes(self) -> int:
         """Bytes received of a frame that is not complete; 0 between frames."""
         return len(self._prefix) if self._frame is None else 4 + self._filled
-
-    @property
-    def expected_bytes(self) -> int:
-        """The announced size of the incoming frame, or 0 between frames. The driver reserves memory by it."""
-        return 0 if self._frame is None else self._expected
 
     @property
     def held_bytes(self) -> int:
@@ -146,6 +140,10 @@ class Connection:
         answered.
         """
         if self._frame is None:
+            size = count - 4
+            usual = self._next_sequence and not self._prefix and 0 <= size <= self._limit
+            if usual and _SIZE.unpack_from(self._scratch)[0] == size:  # The read is exactly one frame.
+                return [self._hand_out(memoryview(bytearray(self._scratch[4:count])))]
             frames: list[Frame] = []
             try:
                 self._cut(self._scratch[:count], frames)
@@ -157,10 +155,10 @@ class Connection:
         self._filled += count
         if self._filled < len(self._frame):
             return []
-        if self._filled < self._expected:
+        if self._filled < self.expected_bytes:
             self._grow()
             return []
-        frame, self._frame = self._frame, None
+        frame, self._frame, self.expected_bytes = self._frame, None, 0
         assert self._buffer is not None
         self._owned[self._next_sequence] = self._buffer
         self._buffer = None
@@ -188,6 +186,7 @@ class Connection:
             self._held_bytes -= _size(released)
             ready += released or ()
             self._next_answer += 1
+        self.pending = self._next_sequence - self._next_answer
         return ready
 
     def _cut(self, data: memoryview, frames: list[Frame]) -> None:
@@ -212,7 +211,7 @@ class Connection:
             frames.append(self._hand_out(memoryview(bytearray(data[pos : pos + size]))))
             return pos + size
         self._filled = end - pos
-        self._expected = size
+        self.expected_bytes = size
         self._allocate(min(size, max(self._allocation, 2 * self._filled)))
         assert self._frame is not None
         self._frame[: self._filled] = data[pos:]
@@ -222,7 +221,7 @@ class Connection:
         """Move to a buffer of twice the size. The old one cannot be resized while a view of it exists."""
         smaller = self._frame
         assert smaller is not None
-        self._allocate(min(self._expected, 2 * self._filled))
+        self._allocate(min(self.expected_bytes, 2 * self._filled))
         assert self._frame is not None
         self._frame[: self._filled] = smaller
 
@@ -231,7 +230,8 @@ class Connection:
         self._frame = memoryview(self._buffer)[:size]
 
     def _hand_out(self, data: memoryview) -> Frame:
-        frame = Frame(self._next_sequence, data)
+        frame = tuple.__new__(Frame, (self._next_sequence, data))  # Its own constructor is Python code.
+        self.pending += 1
         self._next_sequence += 1
         if self._max_pipelined is not None and self.pending > self._max_pipelined:
             raise ProtocolError(f"more than {self._max_pipelined} requests at once before authentication")

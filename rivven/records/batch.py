@@ -13,6 +13,7 @@ The CRC covers byte 21 to the end, so base offset and leader epoch may be patche
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from struct import Struct
 from typing import NamedTuple, TypeAlias
 
@@ -144,7 +145,7 @@ class BatchHeader(NamedTuple):
         return (self.base_sequence + self.last_offset_delta) & SEQUENCE_MAX
 
 
-_new_header = BatchHeader._make
+_new_header = partial(tuple.__new__, BatchHeader)  # `_make` is Python code.
 
 
 def parse_header(buf: BytesLike, pos: int = 0) -> BatchHeader:

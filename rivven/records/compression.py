@@ -13,6 +13,7 @@ from struct import Struct
 from struct import error as struct_error
 from typing import TypeAlias
 
+from rivven.records.memory import uncleared
 from rivven.records.unreadable import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
@@ -38,6 +39,8 @@ _LZ4_HEADER = bytes.fromhex("04224d18604082")
 linked blocks."""
 _LZ4_END = b"\x00\x00\x00\x00"
 _LZ4_BLOCK_BYTES = 64 * 1024
+_LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
+"""Data that cannot be compressed grows by 1 in 255."""
 _LZ4_STORED = 0x80000000
 _LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
 _ZSTD_BLOCK_BYTES = 128 * 1024
@@ -69,13 +72,13 @@ def compress(codec: int, data: Buffer, level: int | None = None) -> bytes:
         )
         return deflate.compress(data) + deflate.flush()
     if codec == SNAPPY:
-        return _compress_snappy(bytes(data))
+        return _compress_snappy(memoryview(data))
     if codec == LZ4:
-        return _compress_lz4(bytes(data))
+        return _compress_lz4(memoryview(data))
     if codec == ZSTD:
         import cramjam
 
-        return bytes(cramjam.zstd.compress(bytes(data), level=_ZSTD_LEVEL if level is None else level))
+        return bytes(cramjam.zstd.compress(data, level=_ZSTD_LEVEL if level is None else level))
     raise CodecUnknown(f"compression codec {codec} is not defined")
 
 
@@ -146,7 +149,7 @@ def _inflate_gzip(data: Buffer, limit: int) -> bytes:
     raise RecordsUnreadable(f"gzip: more than {GZIP_MEMBERS_MAX} members")
 
 
-def _compress_snappy(data: bytes) -> bytes:
+def _compress_snappy(data: memoryview) -> bytes:
     import cramjam
 
     out = bytearray(_XERIAL_HEADER)
@@ -211,21 +214,19 @@ def _xerial_blocks(data: memoryview) -> list[memoryview]:
     return blocks
 
 
-def _compress_lz4(data: bytes) -> bytes:
+def _compress_lz4(data: memoryview) -> bytes:
     import cramjam
 
-    out = bytearray(_LZ4_HEADER)
+    parts: list[Buffer] = [_LZ4_HEADER]
+    block = memoryview(uncleared(_LZ4_BLOCK_BOUND))
     for start in range(0, len(data), _LZ4_BLOCK_BYTES):
         chunk = data[start : start + _LZ4_BLOCK_BYTES]
-        block = bytes(cramjam.lz4.compress_block(chunk, store_size=False))
-        if len(block) < len(chunk):
-            out += _uint32_little.pack(len(block))
-            out += block
+        size = cramjam.lz4.compress_block_into(chunk, block, store_size=False)
+        if size < len(chunk):
+            parts += _uint32_little.pack(size), block[:size].tobytes()
         else:
-            out += _uint32_little.pack(len(chunk) | _LZ4_STORED)
-            out += chunk
-    out += _LZ4_END
-    return bytes(out)
+            parts += _uint32_little.pack(len(chunk) | _LZ4_STORED), chunk
+    return b"".join([*parts, _LZ4_END])
 
 
 def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
@@ -241,7 +242,7 @@ def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
     except (IndexError, struct_error):  # cut short: the decoder says how
         size = min(limit, believed)
     while True:
-        room = memoryview(bytearray(size))
+        room = memoryview(uncleared(size))
         used = _inflate_frame(codec, data, room)
         if used is not None:
             return room[:used]

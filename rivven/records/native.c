@@ -1,6 +1,6 @@
 /* Walks the records of a v2 batch: the checks of record.py and record_checks.py as one yes or no, some 10 ns a
  * record. Optional: without it the same checks run in Python. Every read is bounded by the record it is in, and
- * nothing is allocated or written. Whoever changes what is accepted changes both; tests compare them.
+ * the walk allocates and writes nothing. Whoever changes what is accepted changes both; tests compare them.
  */
 #define Py_LIMITED_API 0x030B0000 /* one file for Python 3.11 and later */
 #include <Python.h>
@@ -130,7 +130,20 @@ static PyObject *largest_timestamp(PyObject *module, PyObject *const *arguments,
     return PyLong_FromLongLong(found);
 }
 
+/* Python cannot make a bytearray without zeroing it, which is wasted on a buffer that is about to be filled. */
+static PyObject *uncleared(PyObject *module, PyObject *argument)
+{
+    Py_ssize_t size = PyLong_AsSsize_t(argument);
+    (void)module;
+    if (size >= 0)
+        return PyByteArray_FromStringAndSize(NULL, size);
+    if (!PyErr_Occurred())
+        PyErr_SetString(PyExc_ValueError, "negative count");
+    return NULL;
+}
+
 static PyMethodDef methods[] = {
+    {"uncleared", uncleared, METH_O, NULL},
     {"largest_timestamp", (PyCFunction)(void (*)(void))largest_timestamp, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},
 };

@@ -7,3 +7,6 @@ def largest_timestamp(
 ) -> int:
     """The largest timestamp of the records that fill `body` from `start` on, -1 without any; -2 unless all of
     them are right."""
+
+def uncleared(size: int, /) -> bytearray:
+    """A buffer with whatever its memory held before."""

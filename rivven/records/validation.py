@@ -8,6 +8,7 @@ size 10, codec 76, timestamps 32.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from crc32c import crc32c
@@ -66,7 +67,7 @@ INLINE_INFLATED_MAX = 256 * 1024
 """... as long as they stay below this one: some 100 µs, 500 µs with gzip."""
 
 _CRC_AT = 21
-_new_rules = RecordRules._make
+_new_rules = partial(tuple.__new__, RecordRules)  # `_make` is Python code.
 
 
 class UnsupportedCodec(RivvenError):
@@ -91,8 +92,7 @@ def validate_produce(
     those of the records count. `transactional` says that the request has a transactional id.
     """
     header = _parse(records)
-    base_offset, length, _, _, crc, attributes, last_delta = header[:7]
-    producer_id, producer_epoch, base_sequence, count = header[9:]
+    base_offset, length, _, _, crc, attributes, last_delta, _, _, producer_id, epoch, sequence, count = header
     if length + 12 > config.max_message_bytes:
         raise BatchTooLarge(f"the batch has {length + 12} bytes, the limit is {config.max_message_bytes}")
     if crc32c(records[_CRC_AT:]) != crc:
@@ -106,7 +106,7 @@ def validate_produce(
     if base_offset:
         raise InvalidRecord(f"the base offset of a produced batch is {base_offset} instead of 0")
     # Without idempotence sarama and kafkajs send a sequence and no producer id: it means nothing.
-    if producer_id != -1 and (producer_id < 0 or producer_epoch < 0 or base_sequence < 0):
+    if producer_id != -1 and (producer_id < 0 or epoch < 0 or sequence < 0):
         raise InvalidRecord("a producer id without a valid epoch and sequence")
     return header
 
@@ -123,7 +123,7 @@ def _parse(records: memoryview) -> BatchHeader:
         if crc32c(records[_CRC_AT:]) != int.from_bytes(records[_CRC_AT - 4 : _CRC_AT]):
             raise
         raise InvalidRecord(error.message) from None  # not damaged on its way: trying again would not help
-    if header.size_bytes != size:
+    if header.batch_length + 12 != size:
         raise InvalidRecord("a produced partition needs exactly one record batch, whole")
     return header
 

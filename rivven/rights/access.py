@@ -48,6 +48,20 @@ class Access:
             chain.observer.decided(subject, action, decision)
         return decision.allowed
 
+    def grants(self, actions: Iterable[Action]) -> bool:
+        """Whether all are allowed. If not, nothing is reported, and the caller must ask again one by one."""
+        subject, chain, decided = self.subject, self._chain, []
+        if subject is None:
+            return False
+        for action in actions:
+            decision = chain.decide(subject, action)
+            if not decision.allowed:
+                return False
+            decided.append((action, decision))
+        for action, decision in decided:
+            chain.observer.decided(subject, action, decision)
+        return True
+
     def probe_cluster(self, operation: Operation) -> bool:
         """`probe` about the cluster."""
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)

@@ -17,8 +17,9 @@ from enum import Enum
 from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
-from rivven.api.dispatch import PRODUCE_KEY, Buffers, Dispatch, PendingAnswer
+from rivven.api.dispatch import PRODUCE_KEY, Dispatch, PendingAnswer
 from rivven.api.memory import Lease, MemoryBudget
+from rivven.api.prepared import Buffers, PreparedFetch
 from rivven.api.session import Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
@@ -28,7 +29,7 @@ from rivven.protocol.connection import Frame
 from rivven.protocol.exceptions import ProtocolError
 from rivven.server.frame_memory import FrameMemory
 from rivven.server.mute import MuteTimer
-from rivven.server.transport import Transport, WouldBlock, as_views, blames_certificate, tls_reason
+from rivven.server.transport import Transport, WouldBlock, blames_certificate, tls_reason
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
@@ -52,8 +53,47 @@ class State(Enum):
     CLOSED = "closed"
 
 
+# A request needs a dozen of these, and looking up the member of an Enum is slow.
+_HANDSHAKE, _OPEN, _CLOSING, _CLOSED = State
+_PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
+
+
 class ClientConnection:
     """Belongs to the event loop. `closed(self)` is called exactly once."""
+
+    __slots__ = (
+        "__weakref__",
+        "_certificates",
+        "_clock",
+        "_closed",
+        "_continue_reading",
+        "_core",
+        "_descriptor",
+        "_dispatch",
+        "_draining",
+        "_exclusive",
+        "_exclusive_key",
+        "_flush_due",
+        "_in_flight_max",
+        "_loop",
+        "_memory",
+        "_metrics",
+        "_mute",
+        "_out",
+        "_out_bytes",
+        "_produces",
+        "_queue",
+        "_reader_on",
+        "_response_leases",
+        "_tasks",
+        "_writer_on",
+        "closing_since",
+        "last_activity",
+        "opened_at",
+        "session",
+        "state",
+        "transport",
+    )
 
     def __init__(
         self,
@@ -76,7 +116,7 @@ class ClientConnection:
         session.closer = self._session_ended
         self.closing_since = 0.0
         self._certificates = certificates
-        self.state = State.HANDSHAKE if transport.tls else State.OPEN
+        self.state = _HANDSHAKE if transport.tls else _OPEN
         self.opened_at = clock.monotonic()
         self.last_activity = self.opened_at
         self._core = core
@@ -91,7 +131,7 @@ class ClientConnection:
         self._descriptor = transport.socket.fileno()
         self._queue: deque[Frame] = deque()
         self._produces = 0
-        self._exclusive: asyncio.Task[None] | None = None
+        self._exclusive: asyncio.Task[None] | PreparedFetch | None = None
         self._exclusive_key = -1
         self._out: deque[memoryview] = deque()
         self._out_bytes = 0
@@ -99,6 +139,7 @@ class ClientConnection:
         self._reader_on = False
         self._writer_on = False
         self._draining = False
+        self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
         self._mute = MuteTimer(self._loop, self._resume)
 
@@ -127,7 +168,7 @@ class ClientConnection:
 
     def drain(self) -> None:
         """Finish what is in flight, answer it, then close; parked long polls are dropped."""
-        if self.state is not State.OPEN:
+        if self.state is not _OPEN:
             self.abort("the server is stopping")
             return
         self._draining = True
@@ -141,15 +182,15 @@ class ClientConnection:
         if task is not None and self._exclusive_key in _PARKED:
             task.cancel()
             # A task that is cancelled before its first step runs none of its handlers, so it cannot close.
-            task.add_done_callback(lambda _: self.abort(self.session.closing or "the server is stopping"))
+            self._loop.call_soon(self.abort, self.session.closing or "the server is stopping")
 
     def close_after_answers(self, reason: str) -> None:
         """Stop reading; close when what was already accepted has been answered and sent."""
-        if self.state in (State.CLOSING, State.CLOSED):
+        if self.state in (_CLOSING, _CLOSED):
             return
         _log.info("closing %s:%s: %s", self.session.listener.name, self.session.host, reason)
         self.session.closing = self.session.closing or reason
-        self.state = State.CLOSING
+        self.state = _CLOSING
         self.closing_since = self._clock.monotonic()
         self._queue.clear()
         self._set_reader(False)
@@ -162,16 +203,16 @@ class ClientConnection:
         whose = "" if subject is None else f" of {subject.principal}"
         self.close_after_answers(f"session {self.session.id}{whose} ended: {reason}")
         self._drop_parked()
-        if self.state is not State.CLOSED:
+        if self.state is not _CLOSED:
             self._loop.call_later(ENDED_SECONDS_MAX, self.abort, reason)
 
     def abort(self, reason: str, *, level: int = logging.INFO) -> None:
         """Close now, whatever is pending."""
-        if self.state is State.CLOSED:
+        if self.state is _CLOSED:
             return
         if reason:
             _log.log(level, "closed %s:%s: %s", self.session.listener.name, self.session.host, reason)
-        self.state = State.CLOSED
+        self.state = _CLOSED
         if self._continue_reading is not None:
             self._continue_reading.cancel()
         self._mute.cancel()
@@ -180,6 +221,7 @@ class ClientConnection:
         self.transport.close()
         if self._exclusive is not None:
             self._exclusive.cancel()
+        self.session.prepared = None
         self._release_all()
         self._closed(self)
 
@@ -192,7 +234,7 @@ class ClientConnection:
         self._queue.clear()
 
     def _maybe_finish(self) -> None:
-        if (self._draining or self.state is State.CLOSING) and self.idle:
+        if (self._draining or self.state is _CLOSING) and self.idle:
             self.transport.discard_input()
             self.abort("")
 
@@ -216,12 +258,12 @@ class ClientConnection:
 
     def _may_read(self) -> bool:
         return (
-            self.state is State.OPEN
+            self.state is _OPEN
             and not self._draining
             and not self._memory.waiting
             and not self._mute.active
             and self._out_bytes <= WRITE_HIGH_WATER_BYTES
-            and self._core.pending < (self._in_flight_max if self.session.authenticated else 1)
+            and self._core.pending < (1 if self.session.subject is None else self._in_flight_max)
         )
 
     def _update_reading(self) -> None:
@@ -231,25 +273,25 @@ class ClientConnection:
             self._set_reader(True)
             if self.transport.pending() and self._continue_reading is None:
                 self._continue_reading = self._loop.call_soon(self._resume_reading)
-        elif not may_read and self._reader_on and self.state is not State.HANDSHAKE:
+        elif not may_read and self._reader_on and self.state is not _HANDSHAKE:
             self._set_reader(False)
 
     def _resume(self) -> None:
-        if self.state is State.OPEN:
+        if self.state is _OPEN:
             self.last_activity = self._clock.monotonic()
             self._pump()
             self._update_reading()
 
     def _resume_reading(self) -> None:
         self._continue_reading = None
-        if self.state is State.OPEN and self._reader_on:
+        if self.state is _OPEN and self._reader_on:
             self._on_readable()
 
     # -- reading ---------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
         try:
-            if self.state is State.HANDSHAKE and not self._shake_hands():
+            if self.state is _HANDSHAKE and not self._shake_hands():
                 return
             self._receive()
         except ProtocolError as error:
@@ -275,7 +317,7 @@ class ClientConnection:
             return False
         self._set_writer(False)
         self._set_reader(True)
-        self.state = State.OPEN
+        self.state = _OPEN
         self.last_activity = self._clock.monotonic()
         if self._certificates is not None:
             self._certificates.identify(self.session, self.transport.peer_chain())
@@ -301,7 +343,6 @@ class ClientConnection:
                 return
             filled = size == len(buffer)
             del buffer
-            budget -= max(size, transport.read_least_bytes)
             self._metrics.received(size)
             frames = core.bytes_received(size)
             if frames:
@@ -310,13 +351,15 @@ class ClientConnection:
                 self._pump()
                 if core.failure is not None:
                     raise core.failure
-                if self.state is not State.OPEN:
+                if self.state is not _OPEN:
                     return
-            self._memory.expect(core.expected_bytes, known=self.session.authenticated)
-            if not filled and not transport.tls:
+            if core.expected_bytes:
+                self._memory.expect(core.expected_bytes, known=self.session.authenticated)
+            if not filled and (frames or not transport.tls):
                 break
+            budget -= max(size, transport.read_least_bytes)
         self._update_reading()
-        if self._reader_on and transport.pending() and self._continue_reading is None:
+        if self._reader_on and transport.tls and transport.pending() and self._continue_reading is None:
             self._continue_reading = self._loop.call_soon(self._resume_reading)
 
     # -- requests --------------------------------------------------------------------------------------------
@@ -324,17 +367,16 @@ class ClientConnection:
     def _pump(self) -> None:
         """Start the requests that may run now."""
         queue = self._queue
-        while queue and self._exclusive is None and self.state is State.OPEN and not self._draining:
+        while queue and self._exclusive is None and self.state is _OPEN and not self._draining:
             if self._mute.active or self._dispatch.holds_back(self._resume):
                 return
             if (self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES) and (
                 queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
             ):
                 return
-            self._start(queue.popleft())
+            self._start(queue.popleft(), self._clock.monotonic())
 
-    def _start(self, frame: Frame) -> None:
-        started = self._clock.monotonic()
+    def _start(self, frame: Frame, started: float) -> None:
         produced = partial(self._produced, frame.sequence, started)
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
@@ -347,20 +389,35 @@ class ClientConnection:
         except Exception:  # noqa: BLE001 - as in `_answer`
             self._produce_failed()
         else:
-            if pending is not None:
-                self._produces -= 1
+            if pending is None:
+                return
+            self._produces -= 1
+            if callable(pending):
                 key = self._exclusive_key = int.from_bytes(frame.data[0:2], "big")
                 self._exclusive = self._tasks.spawn(self._answer(frame, pending, started), f"request {key}")
+            else:
+                self._exclusive, self._exclusive_key = pending, _FETCH
+                pending.park(frame.data, partial(self._waited, frame, started))
+
+    def _waited(self, frame: Frame, started: float, buffers: Buffers | None) -> None:
+        self._exclusive = None
+        if buffers is None:
+            self._start(frame, started)
+            return
+        self._metrics.answered(_FETCH, self._clock.monotonic() - started)
+        self._complete(frame.sequence, buffers)
+        if self._queue:
+            self._resume()
 
     def _throttle(self, milliseconds: int) -> None:
-        if self.state is State.OPEN:
+        if self.state is _OPEN:
             self._mute.extend(milliseconds)
 
     def _produced(self, sequence: int, started: float, buffers: Buffers | None) -> None:
         self._produces -= 1
-        if self.state is State.CLOSED:
+        if self.state is _CLOSED:
             return
-        self._metrics.answered(ApiKey.PRODUCE, self._clock.monotonic() - started)
+        self._metrics.answered(_PRODUCE, self._clock.monotonic() - started)
         self._complete(sequence, buffers)
         if self._queue and not self._produces:
             self._pump()
@@ -378,7 +435,7 @@ class ClientConnection:
             return
         except asyncio.CancelledError:
             self._exclusive = None
-            if self.state is not State.CLOSED:
+            if self.state is not _CLOSED:
                 self.abort(self.session.closing or "the server is stopping")
             return
         except Exception:  # noqa: BLE001 - an authorizer or the codec failed; else the client waits for ever
@@ -389,7 +446,7 @@ class ClientConnection:
         self._exclusive = None
         if lease is not None:
             self._response_leases.append(lease)
-        if self.state is State.CLOSED:
+        if self.state is _CLOSED:
             self._release_all()
             return
         if self.session.authenticated:
@@ -401,29 +458,38 @@ class ClientConnection:
 
     def _complete(self, sequence: int, buffers: Buffers | None) -> None:
         self._memory.answered(sequence)
-        ready = self._core.complete(sequence, buffers)
-        if ready:
-            views = as_views(ready)
-            self._out.extend(views)
-            self._out_bytes += sum(map(len, views))
-            if not self._writer_on:
+        for buffer in self._core.complete(sequence, buffers):
+            if buffer:
+                self._out.append(memoryview(buffer))
+                self._out_bytes += len(buffer)
+        if self._out and not self._writer_on:
+            if not (self._produces or (self._queue and self._queue[0].data[0:2] == PRODUCE_KEY)):
                 self._flush()
-        if self.state is State.CLOSED:
+            elif not self._flush_due:  # More answers may follow in this turn, and one send takes them all.
+                self._flush_due = True
+                self._loop.call_soon(self._flush_gathered)
+        if self.state is _CLOSED:
             return
         if self.session.closing:
             self.close_after_answers(self.session.closing)
         elif not self._reader_on and not self._writer_on:
             self._update_reading()
-        self._maybe_finish()
+        if not self._reader_on:
+            self._maybe_finish()
 
     # -- writing ---------------------------------------------------------------------------------------------
 
+    def _flush_gathered(self) -> None:
+        self._flush_due = False
+        if self._out and not self._writer_on:
+            self._on_writable()
+
     def _on_writable(self) -> None:
-        if self.state is State.HANDSHAKE:
+        if self.state is _HANDSHAKE:
             self._on_readable()
             return
         self._flush()
-        if self.state is State.CLOSED:
+        if self.state is _CLOSED:
             return
         if self._queue:
             self._pump()
@@ -446,7 +512,7 @@ class ClientConnection:
         except OSError as error:
             self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
             return
-        self._set_writer(False)
-        for lease in self._response_leases:
-            lease.release()
-        self._response_leases.clear()
+        if self._writer_on:
+            self._set_writer(False)
+        while self._response_leases:
+            self._response_leases.pop().release()

@@ -31,11 +31,8 @@ class FrameMemory:
         self._awaited_from = requests
         self._held: dict[int, Lease] = {}
         self._closed = False
-
-    @property
-    def waiting(self) -> bool:
+        self.waiting = False
         """Whether a frame waits for memory; nothing is read meanwhile."""
-        return self._awaited is not None
 
     def expect(self, size: int, *, known: bool) -> None:
         """A frame of `size` bytes is arriving: reserve them, in arrival order over all connections."""
@@ -45,14 +42,14 @@ class FrameMemory:
             return
 
         def granted(lease: Lease) -> None:
-            self._awaited = None
+            self._awaited, self.waiting = None, False
             self._arriving = lease
             if self._closed:
                 lease.release()
                 return
             self._granted()
 
-        self._awaited = granted
+        self._awaited, self.waiting = granted, True
         self._awaited_from = self._requests if known else self._strangers
         self._awaited_from.take_whole(size, granted)
 
@@ -73,7 +70,7 @@ class FrameMemory:
         self._closed = True
         if self._awaited is not None:
             self._awaited_from.forget(self._awaited)
-            self._awaited = None
+            self._awaited, self.waiting = None, False
         if self._arriving is not None:
             self._arriving.release()
         for lease in self._held.values():

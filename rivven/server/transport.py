@@ -91,7 +91,10 @@ class PlainTransport:
     def send(self, buffers: deque[memoryview]) -> int:
         """Send from the front of `buffers` and remove what was sent. Returns the number of bytes."""
         try:
-            sent = self.socket.sendmsg(list(islice(buffers, SEND_BUFFERS_MAX)))
+            if len(buffers) == 1:
+                sent = self.socket.send(buffers[0])
+            else:
+                sent = self.socket.sendmsg(list(islice(buffers, SEND_BUFFERS_MAX)))
         except (BlockingIOError, InterruptedError):
             raise WouldBlock(needs_write=True) from None
         _drop(buffers, sent)
@@ -120,6 +123,7 @@ class TlsTransport:
         "_chunk_bytes",
         "_dataless_bytes",
         "_earned_bytes",
+        "_ended",
         "_incoming",
         "_outgoing",
         "_scratch",
@@ -141,6 +145,7 @@ class TlsTransport:
         self._scratch = memoryview(bytearray(CIPHERTEXT_BYTES) if scratch is None else scratch)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._ended = False
         self._unsent = _NOTHING
         self._chunk_bytes = 0
         """Plain bytes of the chunk that is encrypted and not wholly sent."""
@@ -172,32 +177,38 @@ class TlsTransport:
 
         Raises WouldBlock, OSError or ssl.SSLError.
         """
-        filled, read, asked = 0, self._tls.read, False
-        size = min(len(buffer), self.read_turn_bytes)
+        filled, read, incoming, room = 0, self._tls.read, self._incoming, len(buffer)
+        size = min(room, self.read_turn_bytes)
+        # OpenSSL is asked only while it has input, because its "nothing yet" costs more than a small record.
+        if asked := not self.pending():
+            self._check_dataless()
+            self._pull()
         while filled < size:
             try:
-                got = read(len(buffer) - filled, buffer[filled:])
+                got: int = read(room - filled, buffer[filled:])  # type: ignore[assignment]
             except ssl.SSLWantReadError:
                 if filled:
                     break
                 self._answer_for_tls()
-                if self._dataless_bytes > DATALESS_BYTES_MAX:
-                    raise _error("the peer sends messages without data") from None
+                self._check_dataless()
                 if asked:
                     raise WouldBlock(needs_write=False) from None
                 self._pull()
                 asked = True
                 continue
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                break
+                got = 0
             except ssl.SSLError:
                 self._push_what_goes()
-                if filled:  # The next call will hit the same condition.
-                    break
-                raise
+                if not filled:
+                    raise
+                got = 0  # The next call will hit the same condition.
             if not got:
+                self._ended = True
                 break
-            filled += int(got)
+            filled += got
+            if not incoming.pending:
+                break
         self._answer_for_tls()
         self._dataless_bytes = max(self._dataless_bytes - CIPHERTEXT_PER_DATA * filled, 0)
         self._earned_bytes = min(self._earned_bytes + 2 * filled, CIPHERTEXT_BYTES)
@@ -211,6 +222,10 @@ class TlsTransport:
         sent, self._chunk_bytes = self._chunk_bytes, 0
         _drop(buffers, sent)
         return sent
+
+    def _check_dataless(self) -> None:
+        if self._dataless_bytes > DATALESS_BYTES_MAX:
+            raise _error("the peer sends messages without data") from None
 
     def _answer_for_tls(self) -> None:
         """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""
@@ -254,8 +269,8 @@ class TlsTransport:
         return peer_chain(self._tls)
 
     def pending(self) -> int:
-        """Bytes that no event of the socket will announce; maybe less than a record."""
-        return self._tls.pending() + self._incoming.pending
+        """Bytes that no socket event will announce; maybe less than a record. The end counts as one."""
+        return self._tls.pending() + self._incoming.pending + self._ended
 
     def discard_input(self) -> None:
         """See `_discard_input`."""

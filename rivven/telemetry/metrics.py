@@ -59,7 +59,7 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
 
     def answered(self, api_key: int, seconds: float) -> None:
         """A request was answered. The time runs from receiving its last byte to queuing its answer."""
-        self._request_seconds(api_key).observe(seconds)
+        (self._by_key.get(api_key) or self._request_seconds(api_key)).observe(seconds)
 
     def denied(self, api_key: int) -> None:
         """A request, or a part of it, was refused by authorisation."""
@@ -163,9 +163,7 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         return self._api_names.get(api_key, "other")
 
     def _request_seconds(self, api_key: int) -> Histogram:
-        histogram = self._by_key.get(api_key)
-        if histogram is None:
-            histogram = self._latency.labelled(self._api(api_key))
-            if api_key in self._api_names:  # unknown keys share one instrument and must not grow the cache
-                self._by_key[api_key] = histogram
+        histogram = self._latency.labelled(self._api(api_key))
+        if api_key in self._api_names:  # unknown keys share one instrument and must not grow the cache
+            self._by_key[api_key] = histogram
         return histogram

@@ -34,6 +34,8 @@ class FaultyDispatch(Dispatch):
     """Requests are decoded, authorised and counted as ever. One that is to fail does not reach its handler;
     one that is to be late has been handled when its answer waits."""
 
+    prepares = False
+
     def __init__(self, shipped: Dispatch, faults: FaultsInForce) -> None:
         vars(self).update(vars(shipped))  # it has no state of connections
         self._faults = faults

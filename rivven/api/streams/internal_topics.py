@@ -75,7 +75,7 @@ class InternalTopics:
         pending = self._dispatch.serve(
             context.session, memoryview(frame), lambda _answer: None, lambda _ms: None, lambda: None
         )
-        assert pending is not None, "only a Produce is answered by callback"
+        assert callable(pending), "it is neither a Produce nor a Fetch"
         buffers, _ = await pending()
         body = memoryview(b"".join(buffers or ()))[4:]
         _, position = codec.parse_response_header(_KEY, _VERSION, body)

@@ -163,7 +163,7 @@ class Nodes:
         pending = self._dispatch.serve(
             session, memoryview(call.frame), lambda _answer: None, throttles.append, lambda: None
         )
-        assert pending is not None, "only a Produce is answered by callback"
+        assert callable(pending), "it is neither a Produce nor a repetition"
         buffers, lease = await pending()
         try:
             return b"".join(buffers or ()), max(throttles)

@@ -58,7 +58,12 @@ class Wired:
     """The connection, its peer's end, and handlers that wait for the test."""
 
     def __init__(
-        self, *, exchange: SaslExchange | None = None, known: bool = True, in_flight: int = 64
+        self,
+        *,
+        exchange: SaslExchange | None = None,
+        known: bool = True,
+        in_flight: int = 64,
+        dispatch: Dispatch | None = None,
     ) -> None:
         ours, self.peer = socket.socketpair()
         ours.setblocking(False)
@@ -76,7 +81,7 @@ class Wired:
             Row(ApiKey.METADATA, METADATA_RULES, lambda *call: self.metadata(*call), failed=metadata_failure),
             Row(ApiKey.API_VERSIONS, (Open(),), self._answer, failed=versions_failure),
         ]
-        self.dispatch = Dispatch(
+        self.dispatch = dispatch or Dispatch(
             Table(rows), Gate(AuthorizerChain({"allow": AllowAll()})), SystemClock(), Silent(), no_raw_tokens
         )
         core = ProtocolCore()

@@ -1,0 +1,130 @@
+"""The fetch of an idle consumer: the same request again and again, with the same empty answer (ADR 0021).
+
+It never reads a record. As soon as a partition moves, the frame is served anew for the rest of its time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from struct import Struct
+from typing import Any
+
+from rivven.api.context import RequestContext
+from rivven.api.fetch_sessions import FetchSession, FetchSessions
+from rivven.api.prepared import Buffers
+from rivven.audit.requests import CURRENT
+from rivven.cluster.partition import Partition
+from rivven.core.timer_wheel import Slot, TimerWheel
+from rivven.protocol.codec import parse_request_header
+from rivven.rights.authorizer import Action
+from rivven.types import Operation, ResourceType
+
+PARTITIONS_MAX = 128
+KEPT_BYTES_MAX = 16 * 1024
+"""Of a request and its answer together, which no memory budget covers."""
+
+_REPLICA_ID_UNTIL = 14
+"""The last version whose body begins with a replica id before max_wait_ms."""
+_EPOCH_AFTER_WAIT = 17
+"""The bytes of max_wait_ms, min_bytes, max_bytes, isolation_level and session_id."""
+_int32 = Struct(">i")
+
+
+def _state(partition: Partition) -> tuple[object, ...]:
+    """Everything that an empty answer, or an error instead of it, depends on."""
+    log = partition.log
+    return (
+        partition.high_watermark,
+        log.log_start_offset,
+        partition.leader_epoch,
+        partition.leads,
+        partition.deleted or log.deleted or log.truncating or log.offline_reason,
+    )
+
+
+class IdleFetch:
+    """See `PreparedFetch`. The partitions must be as the answer describes them."""
+
+    def __init__(
+        self,
+        context: RequestContext,
+        request: Any,
+        partitions: list[Partition],
+        timers: TimerWheel,
+        sessions: FetchSessions,
+        session: FetchSession | None,
+    ) -> None:
+        self._context = context
+        self._wait_ms: int = request.max_wait_ms
+        self._partitions = partitions
+        self._states = list(map(_state, partitions))
+        topics = {partition.topic_name for partition in partitions}
+        self._actions = [Action(Operation.READ, ResourceType.TOPIC, topic) for topic in topics]
+        self._rights_version = context.access.version
+        self._timers, self._sessions, self._session = timers, sessions, session
+        self._epoch = 0 if session is None else session.epoch
+        self._loop = asyncio.get_running_loop()
+        self._request, self._answer, self._wait_at = bytearray(), b"", 0
+        self._parked: tuple[memoryview, Callable[[Buffers | None], None], Slot, float] | None = None
+
+    def remember(self, frame: memoryview, answer: Buffers) -> bool:
+        if len(frame) + sum(map(len, answer)) > KEPT_BYTES_MAX:
+            return False
+        header, position = parse_request_header(frame)
+        self._wait_at = position + (4 if header.api_version <= _REPLICA_ID_UNTIL else 0)
+        self._request, self._answer = bytearray(frame), b"".join(answer)
+        return True
+
+    def repeats(self, frame: memoryview) -> bool:
+        expected, context = self._request, self._context
+        if len(frame) != len(expected):
+            return False
+        (context.correlation_id,) = _int32.unpack_from(frame, 4)
+        _int32.pack_into(expected, 4, context.correlation_id)
+        if self._session is not None:
+            _int32.pack_into(expected, self._wait_at + _EPOCH_AFTER_WAIT, self._epoch)
+        login = context.session
+        return (
+            expected == frame
+            and self._states == list(map(_state, self._partitions))
+            and self._rights_version == context.access.version
+            # Served anew after the login's end, the frame would be refused although it came in time.
+            and (login.expires_at_ms is None or not login.expired(login.now_ms() + 2 * self._wait_ms))
+        )
+
+    def park(self, frame: memoryview, ended: Callable[[Buffers | None], None]) -> None:
+        self._parked = frame, ended, self._timers.add(self._wait_ms, self._time_out), self._loop.time()
+        for partition in self._partitions:
+            partition.add_fetch_waiter(self)
+
+    def cancel(self) -> None:
+        if self._parked is not None:
+            self._parked[2].pop(self._time_out, None)
+            self._parked = None
+            for partition in self._partitions:
+                partition.remove_fetch_waiter(self)
+
+    def wake(self, _partition: object = None, /) -> None:
+        if self._parked is not None:
+            frame, ended, _, since = self._parked
+            self.cancel()
+            self._request = bytearray()  # No frame repeats this one any more.
+            waited_ms = int((self._loop.time() - since) * 1000)
+            _int32.pack_into(frame, self._wait_at, max(self._wait_ms - waited_ms, 0))
+            ended(None)
+
+    def _time_out(self) -> None:
+        assert self._parked is not None
+        context, session = self._context, self._session
+        CURRENT.set(context)
+        intact = session is None or self._sessions.expects(session, self._epoch)
+        if not intact or not context.access.grants(self._actions):
+            self.wake()
+            return
+        if session is not None:
+            self._epoch = self._sessions.repeat(session, self._loop.time())
+        answer, ended = bytearray(self._answer), self._parked[1]
+        _int32.pack_into(answer, 4, context.correlation_id)
+        self.cancel()
+        ended([answer])
