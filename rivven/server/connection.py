@@ -82,6 +82,7 @@ class ClientConnection:
         "_out",
         "_out_bytes",
         "_produces",
+        "_pumping",
         "_queue",
         "_reader_on",
         "_response_leases",
@@ -139,6 +140,7 @@ class ClientConnection:
         self._reader_on = False
         self._writer_on = False
         self._draining = False
+        self._pumping = False
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
         self._mute = MuteTimer(self._loop, self._resume)
@@ -366,15 +368,20 @@ class ClientConnection:
 
     def _pump(self) -> None:
         """Start the requests that may run now."""
-        queue = self._queue
-        while queue and self._exclusive is None and self.state is _OPEN and not self._draining:
-            if self._mute.active or self._dispatch.holds_back(self._resume):
-                return
-            if (self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES) and (
-                queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
-            ):
-                return
-            self._start(queue.popleft(), self._clock.monotonic())
+        if self._pumping:  # A Produce was answered at once. Nesting hundreds would exhaust the stack.
+            return
+        queue, self._pumping = self._queue, True
+        try:
+            while queue and self._exclusive is None and self.state is _OPEN and not self._draining:
+                if self._mute.active or self._dispatch.holds_back(self._resume):
+                    return
+                if (self._produces or self._out_bytes > WRITE_HIGH_WATER_BYTES) and (
+                    queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
+                ):
+                    return
+                self._start(queue.popleft(), self._clock.monotonic())
+        finally:
+            self._pumping = False
 
     def _start(self, frame: Frame, started: float) -> None:
         produced = partial(self._produced, frame.sequence, started)
