@@ -16,7 +16,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.fetch_sessions import NO_SESSION, TOPIC_IDS_SINCE, FetchSessions, TopicKey, asked_for
-from rivven.api.idle_fetch import PARTITIONS_MAX, IdleFetch
+from rivven.api.idle_fetch import PARTITIONS_MAX, WAIT_MS_MAX, IdleFetch
 from rivven.api.listing import visible_names
 from rivven.api.memory import MemoryBudget
 from rivven.api.rules import Filter
@@ -191,7 +191,7 @@ class FetchHandler:
             0 < len(waited) <= PARTITIONS_MAX
             and response.session_id == request.session_id
             and (session is None or not response.responses)
-            and request.max_wait_ms <= MAX_WAIT_MS
+            and request.max_wait_ms <= WAIT_MS_MAX
             and not (request.rack_id and self._topology)  # A nearer follower may appear at any time.
             and all(want.idle for want in waited)
         ):

@@ -181,13 +181,14 @@ class FetchSessions:
         session.epoch = session.epoch % EPOCH_MAX + 1
         return session
 
-    def expects(self, session: FetchSession, epoch: int) -> bool:
+    def expects(self, session_id: int, epoch: int) -> bool:
         """Whether the session still exists, and a request with this epoch is its next."""
-        return session.epoch == epoch and not session.busy and self._sessions.get(session.id) is session
+        session = self._sessions.get(session_id)
+        return session is not None and session.epoch == epoch and not session.busy
 
-    def repeat(self, session: FetchSession, now_s: float) -> int:
+    def repeat(self, session_id: int, now_s: float) -> int:
         """Count an expected request that changed nothing, and return the epoch of the next."""
-        self._sessions[session.id] = self._sessions.pop(session.id)
+        session = self._sessions[session_id] = self._sessions.pop(session_id)
         session.epoch, session.used_s = session.epoch % EPOCH_MAX + 1, now_s
         return session.epoch
 

@@ -21,6 +21,8 @@ from rivven.rights.authorizer import Action
 from rivven.types import Operation, ResourceType
 
 PARTITIONS_MAX = 128
+WAIT_MS_MAX = 60_000
+"""Less than the time after which an unused fetch session may be evicted."""
 KEPT_BYTES_MAX = 16 * 1024
 """Of a request and its answer together, which no memory budget covers."""
 
@@ -62,8 +64,9 @@ class IdleFetch:
         topics = {partition.topic_name for partition in partitions}
         self._actions = [Action(Operation.READ, ResourceType.TOPIC, topic) for topic in topics]
         self._rights_version = context.access.version
-        self._timers, self._sessions, self._session = timers, sessions, session
-        self._epoch = 0 if session is None else session.epoch
+        self._timers, self._sessions = timers, sessions
+        # Only its id is kept, so that a session that was closed takes no memory here.
+        self._session_id, self._epoch = (0, 0) if session is None else (session.id, session.epoch)
         self._loop = asyncio.get_running_loop()
         self._request, self._answer, self._wait_at = bytearray(), b"", 0
         self._parked: tuple[memoryview, Callable[[Buffers | None], None], Slot, float] | None = None
@@ -82,15 +85,20 @@ class IdleFetch:
             return False
         (context.correlation_id,) = _int32.unpack_from(frame, 4)
         _int32.pack_into(expected, 4, context.correlation_id)
-        if self._session is not None:
+        if self._session_id:
             _int32.pack_into(expected, self._wait_at + _EPOCH_AFTER_WAIT, self._epoch)
         login = context.session
         return (
             expected == frame
-            and self._states == list(map(_state, self._partitions))
+            and self._unchanged()
             and self._rights_version == context.access.version
             # Served anew after the login's end, the frame would be refused although it came in time.
             and (login.expires_at_ms is None or not login.expired(login.now_ms() + 2 * self._wait_ms))
+        )
+
+    def _unchanged(self) -> bool:
+        return self._states == list(map(_state, self._partitions)) and (
+            not self._session_id or self._sessions.expects(self._session_id, self._epoch)
         )
 
     def park(self, frame: memoryview, ended: Callable[[Buffers | None], None]) -> None:
@@ -116,14 +124,13 @@ class IdleFetch:
 
     def _time_out(self) -> None:
         assert self._parked is not None
-        context, session = self._context, self._session
+        context = self._context
         CURRENT.set(context)
-        intact = session is None or self._sessions.expects(session, self._epoch)
-        if not intact or not context.access.grants(self._actions):
+        if not self._unchanged() or not context.access.grants(self._actions):
             self.wake()
             return
-        if session is not None:
-            self._epoch = self._sessions.repeat(session, self._loop.time())
+        if self._session_id:
+            self._epoch = self._sessions.repeat(self._session_id, self._loop.time())
         answer, ended = bytearray(self._answer), self._parked[1]
         _int32.pack_into(answer, 4, context.correlation_id)
         self.cancel()

@@ -27,6 +27,10 @@ from rivven.records.validation import check_inline, rules_for, target_codec, val
 from rivven.rights.authorizer import Action
 from rivven.types import Operation, ResourceType
 
+PAUSE_REQUESTS = 64
+"""So many go the general way after a batch was checked here in vain, so that few are checked twice."""
+
+_FIXED_BYTES_MAX = 48
 _LOG_START_SINCE = 5
 _NO_TAGS = bytes(3)
 """The end of a flexible request: of its partition, of its topic and of itself."""
@@ -46,7 +50,7 @@ def prepare_produce(handler: ProduceHandler, context: RequestContext, request: A
         and request.transactional_id is None
         and request.acks in (-1, 0, 1)
         and request.timeout_ms > 0
-        and len(context.client_id or "") + len(topic.name) <= HEAD_BYTES_MAX
+        and len(f"{context.client_id}{topic.name}".encode()) + _FIXED_BYTES_MAX <= HEAD_BYTES_MAX
         and handler.replicas.partitions_of(topic.name)
         and not handler.replicas.is_internal(topic.name)
     )
@@ -63,8 +67,7 @@ class RepeatedProduce:
         self._acks, self._timeout_ms = request.acks, request.timeout_ms
         self._actions = [Action(Operation.WRITE, ResourceType.TOPIC, topic.name)]
         self._flexible = is_flexible(ApiKey.PRODUCE, version)
-        self._bytes_max = 1 << 31
-        """Halved below each batch that was checked here in vain, so that few are checked twice."""
+        self._pause = 0
         empty = m.ProduceRequest.PartitionProduceData(records=b"")
         data = m.ProduceRequest.TopicProduceData(
             name=topic.name, topic_id=topic.topic_id, partition_data=[empty]
@@ -86,7 +89,8 @@ class RepeatedProduce:
     ) -> bool:
         handler, context, at = self._handler, self._context, self._index_at
         size = len(frame) - at - _index_and_length.size
-        if not HEADER_BYTES <= size <= self._bytes_max:
+        if self._pause or size < HEADER_BYTES:
+            self._pause = max(self._pause - 1, 0)
             return False
         index, length = _index_and_length.unpack_from(frame, at)
         records = frame[-size:]
@@ -123,7 +127,7 @@ class RepeatedProduce:
         except RivvenError:
             usual = False
         if not usual or not context.access.grants(self._actions):
-            self._bytes_max = size // 2
+            self._pause = PAUSE_REQUESTS
             return False
         try:
             appended = handler.append(partition, records, header, now_ms)
