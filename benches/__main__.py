@@ -19,6 +19,7 @@ def main() -> None:
     names = [
         "kafka",
         "growth",
+        "processes",
         "stalls",
         "turns",
         "dirty_partitions",

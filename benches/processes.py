@@ -1,4 +1,4 @@
-"""How far `--processes` scales: python -m benches.processes [--print].
+"""How far `--processes` scales.
 
 Wall time shows a gain only while cores are free. So this also measures the processor time of the busiest
 process for a unit of work, which limits what any number of cores can give.
@@ -6,11 +6,9 @@ process for a unit of work, which limits what any number of cores can give.
 
 from __future__ import annotations
 
-import argparse
 import os
 import selectors
 import socket
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -138,20 +136,3 @@ def measure(report: Report, directory: Path, counts: list[int], seconds: float, 
         f" {os.cpu_count()} cores. The gain compares the processor time of the busiest process for the same"
         " work. It is an estimate for a machine with enough cores, not a measured speed"
     )
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--counts", type=int, nargs="+", default=[1, 2, 4, 8], help="numbers of processes")
-    parser.add_argument("--seconds", type=float, default=1.0, help="length of one measurement")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--print", action="store_true", help="do not write the result files")
-    given, report = parser.parse_args(), Report("make bench")
-    with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
-        measure(report, Path(directory), given.counts, given.seconds, given.rounds)
-    if not given.print:
-        report.write(Path(__file__).parent)
-
-
-if __name__ == "__main__":
-    main()

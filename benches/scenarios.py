@@ -21,6 +21,7 @@ from benches import (
     fixture,
     growth,
     measures,
+    processes,
     record_checks,
     replication,
     transactions,
@@ -60,6 +61,10 @@ class Scenarios:
     def growth(self) -> None:
         """The usual size beside ten times that."""
         growth.measure(self._report, self._directory / "growth")
+
+    def processes(self) -> None:
+        """One machine with 1, 2, 4 and 8 processes."""
+        processes.measure(self._report, self._directory / "processes", [1, 2, 4, 8], 1.0, 3)
 
     def stalls(self) -> None:
         """How long the broker's loop is held up under full load, for as long as a p99.9 takes."""
