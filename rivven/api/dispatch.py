@@ -244,15 +244,12 @@ class Dispatch:
                 prepared.produces.append(made)
 
         def respond(response: Any) -> None:
-            try:
-                if throttle_ms := self.settle(call, response):
-                    mute(throttle_ms)
-                produced(None if response is None else self.encode(call, response))
-            except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
-                failed()
+            if throttle_ms := self.settle(call, response):
+                mute(throttle_ms)
+            produced(None if response is None else self.encode(call, response))
 
         try:
-            if throttle_ms := self.start(call, respond):
+            if throttle_ms := self.start(call, partial(guarded, respond, failed)):
                 mute(throttle_ms)
         except Exception:  # noqa: BLE001 - an error code would make the client send duplicates
             failed()
@@ -494,6 +491,14 @@ class Dispatch:
                 for part in pieces(item) if isinstance(item, Struct) else (item,):
                     rule.deny(response, part, version, code)
                     yield
+
+
+def guarded(respond: Callable[[Any], None], failed: Callable[[], None], outcome: Any) -> None:
+    """Answer a Produce. An error closes its connection, and does not reach the caller."""
+    try:
+        respond(outcome)
+    except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
+        failed()
 
 
 def _refusing(

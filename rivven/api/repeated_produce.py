@@ -12,6 +12,7 @@ from struct import Struct
 from typing import Any
 
 from rivven.api.context import RequestContext
+from rivven.api.dispatch import guarded
 from rivven.api.prepared import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler
 from rivven.audit.requests import CURRENT
@@ -153,21 +154,18 @@ class RepeatedProduce:
         failed: Callable[[], None],
     ) -> None:
         def answer(error: RivvenError | None) -> None:
-            try:
-                if error is None:
-                    produced(self._success(number, partition, appended))
-                else:
-                    produced(self._encode(number, partition.index, error))
-            except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
-                failed()
+            if error is None:
+                produced(self._success(number, partition, appended))
+            else:
+                produced(self._encode(number, partition.index, error))
 
         def time_out() -> None:
-            answer(RivvenError("", ErrorCode.REQUEST_TIMED_OUT))
+            guarded(answer, failed, RivvenError("", ErrorCode.REQUEST_TIMED_OUT))
 
         def committed(error: RivvenError | None) -> None:
             if time_out in slot:
                 del slot[time_out]
-                answer(error)
+                guarded(answer, failed, error)
 
         slot = self._handler.timers.add(self._timeout_ms, time_out)
         self._handler.when_acknowledgeable(partition, appended, self._acks, committed)
