@@ -37,6 +37,10 @@ MAY_IMPORT_THE_BROKER = {
 VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
 """What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
+IMPORTED_LATE = ("rivven_cli.bench_batches", "rivven_cli.bench_clients", "rivven_cli.bench_sockets")
+"""Clients without commands of their own. They are as heavy as what they import, and come as late."""
+HEAVY = ("confluent_kafka", "rich", "yaml")
+
 
 def imports(path: Path) -> list[tuple[str, bool]]:
     """Imported modules of a file, and whether the import stands at the top level and runs."""
@@ -54,6 +58,8 @@ def imports(path: Path) -> list[tuple[str, bool]]:
         top = node in tree.body
         if isinstance(node, ast.Import):
             found += [(alias.name, top) for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and node.module == "rivven_cli":
+            found += [(f"rivven_cli.{alias.name}", top) for alias in node.names]
         elif isinstance(node, ast.ImportFrom) and node.module:
             found.append((node.module, top))
     return found
@@ -69,6 +75,9 @@ def test_the_client_imports_nothing_of_the_broker_and_librdkafka_late() -> None:
 def test_the_command_imports_the_broker_late_and_only_where_it_may() -> None:
     seen = set()
     for path in (ROOT / "rivven_cli").glob("*.py"):
+        if f"rivven_cli.{path.stem}" in IMPORTED_LATE:
+            assert "click" not in dict(imports(path)), path.name
+            continue
         for module, top in imports(path):
             if module.split(".")[0] == "rivven":
                 seen.add(path.name)
@@ -76,7 +85,6 @@ def test_the_command_imports_the_broker_late_and_only_where_it_may() -> None:
                 assert not top or module in VOCABULARY, (
                     f"{path.name}: {module} is imported before it is needed"
                 )
-            assert not (top and module.split(".")[0] in ("confluent_kafka", "rich", "yaml")), (
-                f"{path.name}: {module}"
-            )
+            heavy = module.split(".")[0] in HEAVY or module in IMPORTED_LATE
+            assert not (top and heavy), f"{path.name}: {module}"
     assert seen == MAY_IMPORT_THE_BROKER
