@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Any, Final
 from uuid import UUID
 
+from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import Principal
 
@@ -128,10 +129,11 @@ class FetchSession:
 
 
 def _fits_a_session(request: Any) -> bool:
+    """A session keeps names whether or not such topics exist, so their length is limited too."""
     room = PARTITIONS_OF_ONE_MAX
     for topic in request.topics:
         room -= max(1, len(topic.partitions))
-        if room < 0:
+        if room < 0 or len(topic.topic) > NAME_CHARACTERS_MAX:
             return False
     return True
 

@@ -14,6 +14,7 @@ from rivven.telemetry.redaction import TEXT_CHARACTERS_MAX
 
 CLOSED: Final = "the connection is closed"
 DROPPED: Final = "the push is dropped and counted"
+NO_SESSION: Final = "session id 0: the client sends full requests"
 START: Final = "exit code 3; names file and key"
 FILE: Final = "start: exit code 3; later: the last good content stays in force, the log says why"
 INVALID: Final = "`INVALID_REQUEST` (42); 422"
@@ -94,6 +95,9 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("request before login", "sasl.server.max.receive.size", CLOSED, "bytes"),
         L("request without records", "protocol.codec:MAX_STRUCTURED_BYTES", CLOSED, "bytes"),
         L("array elements in one request", "protocol.parse_compiler:MAX_ELEMENTS", CLOSED),
+        L("fetch sessions", "api.fetch_sessions:SESSIONS_MAX", NO_SESSION),
+        L("partitions of a fetch session", "api.fetch_sessions:PARTITIONS_OF_ONE_MAX", NO_SESSION),
+        L("partitions of all fetch sessions", "api.fetch_sessions:PARTITIONS_MAX", NO_SESSION),
     ),
     "Streams groups": (
         L("members of a streams group", "group.streams.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),

@@ -99,6 +99,12 @@ class TestWhatEnds:
     def test_a_full_request_may_name_what_there_is_not(self, sessions: FetchSessions, session: int) -> None:
         assert sessions.opened(ALICE, False, request(session, -1, 0)) is None
 
+    def test_no_session_keeps_a_name_that_no_topic_can_have(self, sessions: FetchSessions) -> None:
+        first, further = request(0, 0, 0), request(begun(sessions), 1, 0)
+        first.topics[0].topic = further.topics[0].topic = "t" * 250
+        assert sessions.opened(ALICE, False, first) is None
+        assert (refusal(sessions, further), len(sessions)) == (E.FETCH_SESSION_ID_NOT_FOUND, 0)
+
     def test_one_that_follows_nothing(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         forgetting = request(session, 1)
