@@ -59,6 +59,18 @@ class Credentials:
         self.client_context = peer_context(tls.pair, tls.authorities, server_side=False)
 
 
+def read_section(config_path: Path) -> ClusterConfig:
+    """The section `cluster` as the file has it now. Raises ValueError and ConfigError."""
+    data = {"cluster": read_yaml(config_path).get("cluster")}
+    overrides_from({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
+    try:
+        return ClusterConfig.model_validate(data["cluster"])
+    except ValidationError:
+        raise ValueError(
+            f"{config_path}: the section cluster is missing or wrong (see rivven config check)"
+        ) from None
+
+
 class LiveCredentials:
     """Reads the secrets and certificates at once (raises StartFailed), and again when their files change."""
 
@@ -142,16 +154,7 @@ class LiveCredentials:
         return part
 
     def _read_section(self) -> ClusterConfig:
-        if self._config_path is None:
-            return self._cluster
-        data = {"cluster": read_yaml(self._config_path).get("cluster")}
-        overrides_from({k: v for k, v in os.environ.items() if k.startswith("RIVVEN_CLUSTER__")}, data)
-        try:
-            return ClusterConfig.model_validate(data["cluster"])
-        except ValidationError:
-            raise ValueError(
-                f"{self._config_path}: the section cluster is missing or wrong (see rivven config check)"
-            ) from None
+        return self._cluster if self._config_path is None else read_section(self._config_path)
 
     def _read_secrets(self) -> dict[str, Secret]:
         accepted = read_secrets(self._cluster)

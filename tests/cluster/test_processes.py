@@ -24,6 +24,7 @@ from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from tests.cluster.machines import until
 from tests.cluster.served import reassigned
+from tests.cluster.test_secret import secret_file
 from tests.conformance.client import Client
 from tests.conformance.test_terminals import program
 from tests.shipped.broker import ShippedBroker
@@ -326,6 +327,26 @@ def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
         first.check()
     cluster[2].change(cluster=None)
     assert "several machines" in second.refusal(ExitCode.CLUSTER)
+
+
+@pytest.mark.slow
+def test_a_process_that_crashes_after_a_rotation_returns_with_the_new_secret(tmp_path):
+    cluster = ShippedCluster(tmp_path, 1)
+    machine = Machine(cluster[1], alone=False)
+    cluster.change(1, listener={"bind": f"127.0.0.1:{machine.port + 2}"})
+    old, new = cluster.sections[1]["secret"], secret_file(tmp_path / "next")
+    with machine.with_count(2) as broker:
+        machine.create()
+        for step, (secret, accepted) in enumerate(((old, new), (new, old), (new, None)), 1):
+            cluster.change(1, secret=secret, accepted_secret=accepted)
+            until(lambda: broker.logged().count("cluster.secret has changed") == 2 * step)  # noqa: B023
+        cluster.secret_path.unlink()
+        for victim in (1001, 1):
+            before = machine.pids()
+            os.kill(before[victim], signal.SIGKILL)
+            until(lambda: machine.pids() != before)  # noqa: B023
+            machine.write()
+        machine.check()
 
 
 @pytest.mark.nightly

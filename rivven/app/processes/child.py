@@ -26,11 +26,12 @@ from rivven.app.serve import run_broker
 from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.topics import Topics
-from rivven.config.load import validate
+from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode
+from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.http.exposition import Exposition
+from rivven.peers.credentials import read_section
 from rivven.telemetry import configure_logging
 
 _log = logging.getLogger("rivven.processes")
@@ -108,6 +109,23 @@ class SupervisedBroker(Broker):
             await asyncio.sleep(LOOK_SECONDS)
 
 
+def _with_current_secrets(config: Config, path: Path | None, role: Role) -> Config:
+    """The secret may have been rotated since the supervisor read the file.
+
+    A file that cannot be read is an error, because the older settings may name a secret that was retired.
+    """
+    if role.alone or config.cluster is None or path is None or not path.is_file():
+        return config
+    try:
+        now = read_section(path)
+    except (ValueError, ConfigError) as error:
+        raise StartFailed(
+            str(error), "this process starts again once it is mended", ExitCode.CONFIG
+        ) from None
+    secrets = {"secret": now.secret, "accepted_secret": now.accepted_secret}
+    return config.model_copy(update={"cluster": config.cluster.model_copy(update=secrets)})
+
+
 def main() -> int:
     gc.disable()  # The server turns it on again once it has started.
     if sys.platform == "linux":  # Unlike the end of the socket, this also ends a process that hangs.
@@ -122,12 +140,13 @@ def main() -> int:
     path = Path(order["path"]) if order["path"] else None
     handler = configure_logging(config.logging.format, config.logging.level)
     handler.share_stream(node_id=config.node.id)
+    role = Role(**order["role"])
+
+    def make() -> SupervisedBroker:
+        return SupervisedBroker(_with_current_secrets(config, path, role), path, role, link)
+
     try:
-        return run_broker(
-            config,
-            lambda: SupervisedBroker(config, path, Role(**order["role"]), link),
-            SupervisedBroker.announce,
-        )
+        return run_broker(config, make, SupervisedBroker.announce)
     finally:
         handler.close()
 

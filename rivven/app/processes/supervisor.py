@@ -7,6 +7,7 @@ wanted, until the first has removed them. So the supervisor stores nothing, and 
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -57,6 +58,7 @@ def run(config: Config, *, config_path: Path | None, ready_file: Path | None) ->
                 ExitCode.DATA_DIRECTORY,
             )
         require_engine()
+        gc.enable()  # The command has turned it off for the start.
         return asyncio.run(Supervisor(config, config_path, ready_file).run())
     except StartFailed as failure:
         serve.print_failure(failure)
