@@ -50,7 +50,8 @@ spec:
           annotations:
             summary: Some logs of a broker are offline.
         - alert: RivvenDiskFilling
-          expr: rivven_disk_free_bytes / (rivven_disk_free_bytes + rivven_log_bytes) < 0.2
+          # The processes of a machine share its disk.
+          expr: 4 * min without (node_id) (rivven_disk_free_bytes) < sum without (node_id) (rivven_log_bytes)
           for: 10m
           labels: {severity: warning}
           annotations:

@@ -24,10 +24,10 @@ EARLIEST_TIME = 1_735_689_600
 _log = logging.getLogger("rivven.app")
 
 
-def warn_about_host(config: Config, descriptors: int, clock: Clock) -> None:
+def warn_about_host(config: Config, descriptors: int, clock: Clock, processes: int) -> None:
     """Call this before anything is written to the data directory."""
     for problem in (
-        _memory_problem(config),
+        _memory_problem(config, processes),
         _descriptor_problem(descriptors),
         clock_problem(config.data_dir, clock.now_ms() / 1000),
     ):
@@ -52,9 +52,10 @@ def memory_limit(root: Path = Path("/")) -> int | None:
     return min(limits, default=None)
 
 
-def _memory_problem(config: Config) -> str | None:
+def _memory_problem(config: Config, processes: int) -> str | None:
     limit = memory_limit()
-    needed = OWN_MEMORY_BYTES + config.limits.request_memory_bytes + config.limits.response_memory_bytes
+    budgets = config.limits.request_memory_bytes + config.limits.response_memory_bytes
+    needed = processes * (OWN_MEMORY_BYTES + budgets)
     if limit is None or limit >= needed:
         return None
     return (

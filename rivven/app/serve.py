@@ -75,11 +75,12 @@ def print_failure(failure: StartFailed) -> None:
 async def _serve(
     config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
 ) -> int:
-    warn_about_host(config, raise_descriptor_limit(), SystemClock())
+    descriptors = raise_descriptor_limit()
     bound_allocator()
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
     broker = make()
+    warn_about_host(config, descriptors, SystemClock(), broker.role.wanted or 1)
     stop = broker.stopping
     install_signals(stop, EVENTS.wake_all)
     try:

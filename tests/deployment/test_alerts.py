@@ -44,13 +44,15 @@ CAUSES = [
 ]
 
 
-def case(series, *firing):
+def case(series, *firing, nodes=("",)):
     expected = [{"labels": f'{{alertname="Rivven{name}"}}', "value": 1} for name in firing]
     query = 'count by (alertname) (ALERTS{alertstate="firing"})'
     return {
         "interval": "1m",
         "input_series": [
-            {"series": f'{name}{{job="rivven"}}', "values": f"{values}x20"} for name, values in series.items()
+            {"series": f'{name}{{job="rivven",node_id="{node}"}}', "values": f"{values}x20"}
+            for name, values in series.items()
+            for node in nodes
         ],
         "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
     }
@@ -63,6 +65,7 @@ def test_each_cause_fires_its_alert_and_no_other(tmp_path):
     healthy = {metric: values for _, metric, values, _ in CAUSES}
     cases = [case(healthy), case({}, "Down")]
     cases += [case(healthy | {metric: alarming}, name) for name, metric, _, alarming in CAUSES]
+    cases.append(case(healthy | {"rivven_log_bytes": "3e9+0"}, "DiskFilling", nodes=(1, 1001)))
     (tmp_path / "rules.json").write_text(json.dumps(SPEC))
     (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": cases}))
     run(program("promtool"), "check", "rules", tmp_path / "rules.json")
