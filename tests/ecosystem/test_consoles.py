@@ -22,8 +22,6 @@ def test_the_answers_are_those_of_kafka(manual, kafka):
     Connection(kafka.bootstrap).java_file(manual.directory / "kafka.properties")
     # This Kafka has no authorizer.
     rules = {"rules are on": "done", "rules of the topic": "[User:ann]", "rules deleted": "1"}
-    # Both refuse to change such a setting, but Kafka calls it an invalid request.
-    refusal = {"fixed setting": "InvalidConfigurationException"}
 
-    assert answers(manual, "login") == answers(manual, "kafka") | rules | refusal
+    assert answers(manual, "login") == answers(manual, "kafka") | rules
     assert not manual.unused_rights()

@@ -76,7 +76,7 @@ def altered_broker_configs(
         if change.operation == ConfigOperation.DELETE and change.name not in current:
             continue
         if not _setting(BROKER_SETTINGS, change.name, "broker").mutable:
-            raise InvalidConfig(f"{change.name} cannot be changed while the broker runs")
+            raise InvalidRequest(f"{change.name} cannot be changed while the broker runs")
         if nodes and command.scope != CLUSTER_SCOPE and change.name in TOPIC_SYNONYMS:
             raise InvalidConfig(
                 f"{change.name} must be the same for all copies: set it for the whole cluster"

@@ -225,7 +225,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
         (changing("orders", ("retention.ms", SET, None)), ErrorCode.INVALID_REQUEST),
         (changing("orders", ("retention.ms", 7, "1")), ErrorCode.INVALID_REQUEST),
         (changing("2", ("log.retention.ms", SET, "1"), kind=BROKER), ErrorCode.INVALID_REQUEST),
-        (changing("1", ("num.partitions", SET, "2"), kind=BROKER), ErrorCode.INVALID_CONFIG),
+        (changing("1", ("num.partitions", SET, "2"), kind=BROKER), ErrorCode.INVALID_REQUEST),
         (changing("1", ("x", SET, "2"), kind=LOGGER), ErrorCode.INVALID_REQUEST),
         (changing("g", ("x", SET, "2"), kind=GROUP), ErrorCode.INVALID_CONFIG),
     ],

@@ -109,7 +109,7 @@ def test_nothing_is_journaled_when_nothing_changes_or_it_is_only_validated(machi
         ),
         (AlterTopicConfigs("__consumer_offsets", (), replace=True), ErrorCode.INVALID_CONFIG),
         (AlterBrokerConfigs("2", ()), ErrorCode.INVALID_REQUEST),
-        (AlterBrokerConfigs("", (ConfigChange("num.partitions", SET, "2"),)), ErrorCode.INVALID_CONFIG),
+        (AlterBrokerConfigs("", (ConfigChange("num.partitions", SET, "2"),)), ErrorCode.INVALID_REQUEST),
         (AlterBrokerConfigs("", (ConfigChange("no.such", SET, "2"),)), ErrorCode.INVALID_CONFIG),
         (AlterBrokerConfigs("1", (ConfigChange("log.retention.ms", SET, "x"),)), ErrorCode.INVALID_CONFIG),
     ],
