@@ -68,6 +68,22 @@ def test_records_and_offsets_count_with_the_commit(either, protocol):
     assert producer.epoch == (3 if protocol == 2 else 0)
 
 
+def test_a_producer_is_described_with_the_start_of_its_open_transaction(either):
+    def start():
+        kind = m.DescribeProducersRequest
+        answer = settled(either, 0, kind(topics=[kind.TopicRequest(name=topic, partition_indexes=[0])]))
+        [described] = answer.topics[0].partitions[0].active_producers
+        assert described.producer_id == producer.id
+        return described.current_txn_start_offset
+
+    producer, topic = begun(either)
+    either.produced(topic, b"before")
+    assert producer.send(topic, b"a") == producer.send(topic, b"b") == 0
+    assert start() == 1
+    assert producer.end() == 0
+    until(lambda: start() == -1)
+
+
 @both_protocols
 def test_an_end_may_be_repeated_but_not_changed(either, protocol):
     producer, topic = begun(either, protocol)

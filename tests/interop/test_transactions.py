@@ -6,6 +6,7 @@ zombie must fail to commit. The topic's name is also the transactional id and th
 
 import shutil
 import subprocess
+from functools import partial
 from urllib.request import urlopen
 
 import aiokafka
@@ -143,29 +144,50 @@ def test_node(node, login, wire, topic, client, error):
     assert outcome(wire, topic) == (b"first second", -1)
 
 
+def kafka_tool(java, login, directory, main, words):
+    where = ["--bootstrap-server", login.bootstrap, "--command-config", str(login.java_file(directory / "p"))]
+    done = java.tool(f"org.apache.kafka.tools.{main}", *where, *words.split())
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+def test_kafkas_tool_finds_and_aborts_a_transaction_that_its_coordinator_has_lost(java, tmp_path):
+    with ShippedBroker(tmp_path) as broker:
+        with Client(broker.connection()) as wire:
+            producer, topic = Transactional(wire), wire.create_topic()
+            assert producer.init() == producer.send(topic, b"open") == 0
+            wire.produced(topic, b"behind")
+            lost = wire.topic_id("__transaction_state")
+        broker.kill()
+        # As a restored backup that has the records, but not the coordinator's state.
+        segments = list(broker.data.glob(f"partitions/{lost}-*/*.log"))
+        assert segments
+        for path in (*segments, broker.data / "log-checkpoint", broker.data / "durable-ends"):
+            path.unlink(missing_ok=True)
+        login = broker.start().connection()
+        tool = partial(kafka_tool, java, login, tmp_path, "TransactionsCommand")
+        with Client(login) as wire:
+            assert committed_values(wire, topic) == []
+            _, row = tool("find-hanging --broker-id 1 --max-transaction-timeout 0").splitlines()
+            assert row.split()[:4] == [topic, "0", str(producer.id), str(producer.epoch)]
+            tool(f"abort --topic {topic} --partition 0 --start-offset {row.split()[5]}")
+            assert committed_values(wire, topic) == [b"behind"]
+
+
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_kafkas_transactions_tool(java, login, wire, topic, tmp_path):
-    def tool(main, words):
-        where = [
-            "--bootstrap-server",
-            login.bootstrap,
-            "--command-config",
-            str(login.java_file(tmp_path / "p")),
-        ]
-        done = java.tool(f"org.apache.kafka.tools.{main}", *where, *words.split())
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
+    tool = partial(kafka_tool, java, login, tmp_path)
     producer, partition = Transactional(wire), f"--topic {topic} --partition 0"
     assert producer.init() == producer.send(topic, b"open") == 0
     wire.produced(topic, b"behind")
     assert producer.name in tool("TransactionsCommand", "list")
     assert f"{topic}-0" in tool("TransactionsCommand", f"describe --transactional-id {producer.name}")
     assert topic not in tool("TransactionsCommand", f"find-hanging {partition} --max-transaction-timeout 0")
-    tool("TransactionsCommand", f"abort {partition} --start-offset 0")
-    assert committed_values(wire, topic) == [b"behind"]
     tool("TransactionsCommand", f"forceTerminateTransaction --transactionalId {producer.name}")
+    assert committed_values(wire, topic) == [b"behind"]
     assert producer.described().transaction_state == "Empty"
     formatter = "org.apache.kafka.tools.consumer.TransactionLogMessageFormatter"
     count = sum(wire.fetch("__transaction_state", 0, partition=index).high_watermark for index in range(4))
