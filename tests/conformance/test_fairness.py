@@ -21,6 +21,8 @@ from tests.shipped.trail import events
 pytestmark = pytest.mark.slow
 
 ELEMENTS = 10_000
+LONG_ELEMENTS = 50_000
+"""Turns are slices of time, so the cheapest request must have enough of them on a fast machine too."""
 CREATED = 3_000
 ANSWERS_BETWEEN_MIN = 20
 LINES_MAX = 1_000
@@ -63,7 +65,7 @@ def answered_between(other: Client, wide: Client) -> int:
 def test_others_are_served_while_a_long_request_is_worked_on(
     key: ApiKey, name: str, plain: Connection, user: Account, admin: Client
 ) -> None:
-    version, request = filled(key, name, ELEMENTS)
+    version, request = filled(key, name, LONG_ELEMENTS)
     with Client(plain.as_user(user)) as wide:
         correlation = wide.send(key, version, request)
         assert answered_between(admin, wide) >= ANSWERS_BETWEEN_MIN
