@@ -170,6 +170,8 @@ class History:
     async def recover(self, host):
         """All others are lost, and then come back after all."""
         world = self.world
+        # A recovery loses what its node has not heard of, and the first one may follow that topic at once.
+        await world.until(lambda: "records" in host.image.topics)
         for other in world.hosts.values():
             other.kill(power=True)
         await host.recover()
