@@ -33,6 +33,21 @@ the least and the greatest in brackets; a ratio is taken within each pair. A fai
 1 KiB, through librdkafka with acks=all. Single records have 100 bytes. Connections and idle consumers are
 bare sockets spread over 12 partitions; a fetch waits 500 ms and has no session. Processor time includes
 Rivven's worker processes, and leaves out Kafka's compiler threads."""
+LIMITS = {
+    "connections": "One thread runs some 70 Python calls for a request, none of which stands out, and Kafka"
+    " uses more than one core. It would take the whole request in compiled code, or `--processes` with free"
+    " cores.",
+    "latency": "The client and the kernel take most of a round trip, for both brokers. Only compiled code"
+    " could shorten the rest.",
+    "produce": "The kernel copies each byte twice and fills new pages of its cache, on the cores that the"
+    " client needs too. It would take a client on another machine, and writes that bypass the page cache.",
+    "produce-tls": "librdkafka sends a TLS record for each message, and each is one call into Python's `ssl`."
+    " It would take kernel TLS, or a compiled loop over OpenSSL (ADR 0021).",
+    "fetch": "The client needs as much processor time as the broker, or more. `sendfile` would spare the"
+    " broker's two copies, but only without TLS and encryption (ADR 0021).",
+    "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
+}
+"""What limits the loads with these first words, and what it would take. Shown where a target is missed."""
 
 
 def measure(
@@ -106,8 +121,15 @@ def measure(
             "### Where Rivven's time goes",
             table(["work", "by library", "busiest functions"], profiles),
         ]
+    missed = [load for load, pairs in results if not all(ratio.met for ratio in ratios(load, pairs))]
+    if kinds := dict.fromkeys(_kind(load) for load in missed):
+        parts.append("\n".join(f"- **{kind}:** {LIMITS[kind]}" for kind in kinds if kind))
     report.section(HEADLINE, "\n\n".join(parts))
     report.files["kafka.svg"] = plot(peer, [ratio for each in results for ratio in ratios(*each)])
+
+
+def _kind(load: Load) -> str:
+    return max((kind for kind in LIMITS if load.name.startswith(kind)), key=len, default="")
 
 
 def _warm_up(turn: Turn, seconds_max: float) -> float:
