@@ -27,6 +27,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.connection import Connection as ProtocolCore
 from rivven.protocol.connection import Frame
 from rivven.protocol.exceptions import ProtocolError
+from rivven.server.first_answer import FirstAnswer
 from rivven.server.frame_memory import FrameMemory
 from rivven.server.mute import MuteTimer
 from rivven.server.transport import Transport, WouldBlock, blames_certificate, tls_reason
@@ -73,6 +74,7 @@ class ClientConnection:
         "_draining",
         "_exclusive",
         "_exclusive_key",
+        "_first_answer",
         "_flush_due",
         "_in_flight_max",
         "_loop",
@@ -108,6 +110,7 @@ class ClientConnection:
         request_budget: MemoryBudget,
         stranger_budget: MemoryBudget,
         requests_in_flight_max: int,
+        first_answer: FirstAnswer,
         observer: Metrics,
         closed: Callable[[ClientConnection], None],
         certificates: CertificateIdentities | None = None,
@@ -141,6 +144,7 @@ class ClientConnection:
         self._writer_on = False
         self._draining = False
         self._pumping = False
+        self._first_answer = first_answer
         self._flush_due = False
         self._continue_reading: asyncio.Handle | None = None
         self._mute = MuteTimer(self._loop, self._resume)
@@ -470,7 +474,8 @@ class ClientConnection:
                 self._out.append(memoryview(buffer))
                 self._out_bytes += len(buffer)
         if self._out and not self._writer_on:
-            if not (self._produces or (self._queue and self._queue[0].data[0:2] == PRODUCE_KEY)):
+            more = self._produces or (self._queue and self._queue[0].data[0:2] == PRODUCE_KEY)
+            if not more and (not self._pumping or self._first_answer.take(self._loop)):
                 self._flush()
             elif not self._flush_due:  # More answers may follow in this turn, and one send takes them all.
                 self._flush_due = True

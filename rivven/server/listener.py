@@ -27,6 +27,7 @@ from rivven.protocol.connection import SCRATCH_BYTES
 from rivven.protocol.connection import Connection as ProtocolCore
 from rivven.rights.arrivals import Arrivals
 from rivven.server.connection import ClientConnection, State
+from rivven.server.first_answer import FirstAnswer
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import Metrics
 
@@ -120,6 +121,7 @@ class Listener:
         self._scratch = bytearray(SCRATCH_BYTES)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
         self._pool = BufferPool()
+        self._first_answer = FirstAnswer()
         self._loop = asyncio.get_running_loop()
 
     def start(self) -> None:
@@ -233,6 +235,7 @@ class Listener:
             request_budget=self._request_budget,
             stranger_budget=self._stranger_budget,
             requests_in_flight_max=self._limits.requests_in_flight_max,
+            first_answer=self._first_answer,
             observer=self._metrics,
             closed=self._forget,
             certificates=self._certificates,

@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
@@ -40,6 +40,23 @@ async def test_produces_overlap_and_everything_else_waits_its_turn(wired: Wired)
     wired.produced[2](m.ProduceResponse())
     assert await wired.answers(1) == [4]
     assert wired.connection.idle
+
+
+@pytest.mark.parametrize("first", [True, False])
+async def test_only_the_first_answer_of_a_turn_leaves_at_once(wired: Wired, first: bool) -> None:
+    waited = []
+
+    def answer(_context: RequestContext, _request: Any, respond: Callable[[Any], None]) -> None:
+        if not first:
+            assert wired.first_answer.take(asyncio.get_running_loop())
+        respond(m.ProduceResponse())
+        waited.append(wired.nothing_to_read())
+
+    wired.produce = answer
+    for number in range(2):
+        await wired.send(produce(number))
+        assert await wired.answers(1) == [number]
+    assert waited == [not first] * 2
 
 
 async def test_no_more_is_read_than_may_be_in_flight() -> None:

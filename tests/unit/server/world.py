@@ -30,6 +30,7 @@ from rivven.protocol.codec import (
 from rivven.protocol.connection import Connection as ProtocolCore
 from rivven.rights.chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, State
+from rivven.server.first_answer import FirstAnswer
 from rivven.server.transport import PlainTransport
 from rivven.testing.authorizers import AllowAll
 
@@ -75,6 +76,7 @@ class Wired:
         self.strangers = MemoryBudget(1 << 20)
         self.closed: list[ClientConnection] = []
         self.tasks = Tasks()
+        self.first_answer = FirstAnswer()
         self._arrived = asyncio.Event()
         rows = [
             Row(ApiKey.PRODUCE, PRODUCE_RULES, start=lambda *call: self.produce(*call)),
@@ -99,6 +101,7 @@ class Wired:
             request_budget=self.requests,
             stranger_budget=self.strangers,
             requests_in_flight_max=in_flight,
+            first_answer=self.first_answer,
             observer=Silent(),
             closed=self.closed.append,
         )
