@@ -2,6 +2,9 @@
 
 After every start its log is a beginning of what it was sent. It has all that was durable and nothing that a
 finished truncation removed, and its epochs and producers are those of its batches.
+
+A failed write is cut off without a sync, so a power loss can bring it back in place of later, unsynced
+batches. That is harmless, because a leader has sent it for just that place.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ class Follower(World):
         super().__init__(seed, partitions=1)
         self.seen = seen
         self.sent: list[tuple[BatchHeader, bytes]] = []
+        self.refused: list[list[tuple[BatchHeader, bytes]]] = []
+        """What `sent` was before each failed write since the last start or truncation."""
         self.promised_end = self.high_watermark = 0
         self.broken = False
         self.gaps = self.random.choice(((0,), (0, 0, 7)))
@@ -42,6 +47,8 @@ class Follower(World):
     def fetch(self) -> None:
         log, random = self.logs[0], self.random
         offset = fetch_offset = log.log_end_offset
+        if self.sent and self.sent[-1][0].last_offset >= offset:
+            self.refused.append(self.sent)
         self.keep_below(offset)
         answer = b""
         for _ in range(random.randint(1, 4)):
@@ -70,6 +77,7 @@ class Follower(World):
             raise
         assert found == end or (self.broken and found < end)
         self.keep_below(found)
+        self.refused.clear()
         self.seen["sealed cuts" if self.config.encryption_enabled else "plain cuts"] += 1
         self.compare(log)
 
@@ -121,16 +129,22 @@ class Follower(World):
     def compare(self, log: PartitionLog) -> None:
         self.run(log.writer.flush())
         start, end = log.log_start_offset, log.log_end_offset
-        self.keep_below(end)
-        assert end == (self.sent[-1][0].last_offset + 1 if self.sent else 0)
         stored, offset = b"", start
         while offset < end:
             result = log.reader.read(offset, 3000, end, at_least_one=True)
             result = result or self.run(log.reader.read_cold(offset, 3000, end, at_least_one=True))
             assert result.next_offset > offset
             stored, offset = stored + b"".join(result.buffers), result.next_offset
-        same = stored == b"".join(batch for header, batch in self.sent if header.last_offset >= start)
-        assert same, "the log is not a beginning of what was sent"
+        durable = [pair for pair in self.sent if pair[0].last_offset < self.promised_end]
+        for sent in (self.sent, *self.refused):
+            expected = b"".join(batch for header, batch in sent if start <= header.last_offset < end)
+            if stored == expected and sent[: len(durable)] == durable:
+                break
+        else:
+            raise AssertionError("the log is not a beginning of what was sent")
+        self.sent, self.refused = sent, []
+        self.keep_below(end)
+        assert end == (self.sent[-1][0].last_offset + 1 if self.sent else 0)
         latest = {}
         for _, header in iterate_batches(stored):
             assert log.epoch_for_offset(header.last_offset) == header.leader_epoch
@@ -173,6 +187,7 @@ RARE = {
     1400: "epochs are saved while the log start is not",
     3612: "a torn index points behind its segment",
     4347: "every segment file is deleted",
+    8903: "a failed write comes back",
 }
 
 
