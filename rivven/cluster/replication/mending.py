@@ -20,6 +20,9 @@ async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, met
     assert row is not None
     log.usable()
     offset = following.cut_offset(log, diverged)
+    if log.log_start_offset <= offset < committed:
+        # An offset of the leader's history may lie inside a batch of this one, which then goes whole.
+        offset = min(offset, (await replica.read_from(offset, 1)).first_offset)
     if offset < committed:
         lost = f"the leader, node {row.leader}, lacks the committed offsets {offset} to {committed - 1}"
         if not following.may_lose_committed(log, committed, row):

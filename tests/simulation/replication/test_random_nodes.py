@@ -19,6 +19,8 @@ from rivven.testing.files import Fault
 from tests.simulation.replication.nodes import World, table
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "60")) // 10
+CUT_INSIDE_A_BATCH = 605
+"""In this seed, an unclean election ends the shared history inside a follower's committed batch."""
 PLACES = ((0, "t"), (1, "t"), (0, "c"))
 EXCUSED = re.compile(r"by the test|No such file or directory: '[^']*-\d'|No space|is full")
 """Why a copy may be offline. Its directory is missing if the power went while it was being replaced."""
@@ -180,7 +182,7 @@ class History:
             assert not verify(world.disks[node], "/data").damaged
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sorted({*range(SEEDS), CUT_INSIDE_A_BATCH}))
 def test_copies_agree_and_lose_nothing(seed, caplog, monkeypatch):
     world, read = World(seed, size=4), LogReader.read
     monkeypatch.setattr(
