@@ -42,6 +42,7 @@ LINES = [
     ("bench produce --seconds 0.5", "records_per_s"),
     ("bench fetch --records 20000", "records_per_s"),
     ("bench latency --seconds 0.5", "received_ms"),
+    ("bench connections --connections 3 --seconds 0.5", "requests_per_s"),
     ("top --count 1 --interval 0.2", "User:admin"),
     ("profile create manual --bootstrap-server localhost:1 --user mina --password-file {password}", "manual"),
     ("profile use manual", "manual"),
