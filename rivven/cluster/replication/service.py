@@ -1,6 +1,7 @@
 """Gives each copy on this node the role that its row names, and keeps the synced sets of those it leads.
 
-A role changes in memory only, in a task of its own. It never waits for keys, directories or syncs.
+A role changes in memory only, in a task of its own. It never waits for keys or directories, and for the
+disk only if a new leader has batches that are not written yet.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import itertools
 import logging
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Links, Membership
@@ -28,6 +30,7 @@ from rivven.cluster.replication.leading import Leadership
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
+from rivven.errors import RivvenError
 from rivven.telemetry import Metrics
 
 MENDING_MAX = 8
@@ -192,6 +195,10 @@ class Replication:
     def _lead(self, replica: Replica, row: Row) -> bool:
         """Returns whether a leadership begins."""
         log, leadership = replica.log, replica.leadership
+        if not replica.leads and log.written_end < log.log_end_offset:
+            replica.busy = True
+            self._tasks.spawn(self._review_when_written(replica), f"write before {replica} leads")
+            return False
         if leadership is None:
             replica.lead(Leadership(log.key, row, log.config.min_insync_replicas, log.log_end_offset))
             if row.unclean_epoch == row.leader_epoch:
@@ -202,6 +209,14 @@ class Replication:
             leadership.update(row, log.config.min_insync_replicas)
         self._leader.add(replica)
         return leadership is None
+
+    async def _review_when_written(self, replica: Replica) -> None:
+        """Other followers may have these batches. If the write failed under a leader that had accepted their
+        ends, they would count for the new records that get the same offsets."""
+        with suppress(RivvenError):
+            await replica.log.writer.flush()
+        replica.busy = False
+        self.review(replica)
 
     def _follow(self, replica: Replica, leader: int) -> None:
         fetcher = self._fetchers.get(leader)

@@ -85,6 +85,29 @@ async def test_a_leader_without_its_lease_acknowledges_nothing_alone(world):
 
 
 @simulated
+async def test_a_new_leader_counts_no_follower_for_a_batch_that_it_fails_to_write(world):
+    await world.topic()
+    await world.produce(A)
+    await world.whole()
+    world.up[2].disk_stalls, elected, heard = True, world.copy(2), []
+    world.append(world.copy(1), (b"large", bytes(30_000)))
+    await world.until(lambda: elected.log_end_offset == world.copy(3).log.durable_end == 2)
+    world.kill(1)
+    world.fence(1)
+    await asyncio.sleep(1)
+    assert (world.row().leader, elected.log.written_end) == (2, 1)
+    world.disks[2].faults.append(Fault("write", path=".log", error=errno.ENOSPC))
+    world.cut, world.up[2].disk_stalls = {(3, 2)}, False
+    await world.until(lambda: elected.leads and elected.log_end_offset == 1)
+    elected.when_committed(world.append(elected, B), heard.append)
+    await asyncio.sleep(0.5)
+    assert heard == [], "node 3 has another record at that offset"
+    world.cut = set()
+    await world.whole()
+    assert (heard, await world.read(world.copy(3))) == ([None], {0: A, 1: B})
+
+
+@simulated
 async def test_idle_partitions_cost_nothing_not_even_in_a_fail_over(world):
     await world.topic(*[(1, 2, 3)] * 600)
     await asyncio.sleep(11)
