@@ -43,7 +43,7 @@ LIMITS = {
     " client needs too. It would take a client on another machine, and writes that bypass the page cache.",
     "produce-tls": "librdkafka sends a TLS record for each message, and each is one call into Python's `ssl`."
     " It would take kernel TLS, or a compiled loop over OpenSSL (ADR 0021).",
-    "fetch": "The client needs as much processor time as the broker, or more. `sendfile` would spare the"
+    "fetch": "The client needs about as much processor time as the broker. `sendfile` would spare the"
     " broker's two copies, but only without TLS and encryption (ADR 0021).",
     "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
 }
