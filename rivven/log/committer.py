@@ -18,7 +18,7 @@ from functools import partial
 from typing import Protocol
 
 from rivven.log.descriptors import with_retries
-from rivven.log.files import Files
+from rivven.log.files import Files, start_write_back
 from rivven.log.threads import Job, Threads
 
 _log = logging.getLogger("rivven.log")
@@ -188,6 +188,8 @@ class Committer:
                 with_retries(job)
             count = len(files) + len(directories)
             if count < SYNCFS_FROM or not self._files.sync_all(self._root):
+                if len(files) > 1:
+                    start_write_back(files)
                 for file in files:
                     file.sync()
                 for directory in directories:

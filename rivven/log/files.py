@@ -16,7 +16,7 @@ import os
 import sys
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Literal, Protocol, TypeVar
 
 from rivven.log.descriptors import is_shortage, with_retries
@@ -144,29 +144,38 @@ class Files(Protocol):
         ...
 
 
-def load_fallocate() -> Callable[[int, int, int], None] | None:
-    """Linux' fallocate(2) with FALLOC_FL_KEEP_SIZE, which Python does not offer; None on other systems."""
+def _linux_call(names: Sequence[str], *argument_types: type) -> Callable[..., None] | None:
+    """The first of these calls that the C library has, made to raise OSError. None on other systems."""
     if sys.platform != "linux":
         return None
     library = ctypes.CDLL(None, use_errno=True)
-    found = getattr(library, "fallocate64", None) or getattr(library, "fallocate", None)
+    found = next((getattr(library, name) for name in names if hasattr(library, name)), None)
     if found is None:
         return None
-    found.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+    found.argtypes = (ctypes.c_int, *argument_types)
 
-    def fallocate(fd: int, position: int, size: int) -> None:
-        while found(fd, _KEEP_SIZE, position, size) != 0:
+    def call(fd: int, *arguments: int) -> None:
+        while found(fd, *arguments) != 0:
             code = ctypes.get_errno()
             if code != errno.EINTR:
                 raise OSError(code, os.strerror(code))
 
-    return fallocate
+    return call
+
+
+def load_fallocate() -> Callable[[int, int, int], None] | None:
+    """Linux' fallocate(2) with FALLOC_FL_KEEP_SIZE, which Python does not offer; None on other systems."""
+    call = _linux_call(("fallocate64", "fallocate"), ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+    return call and (lambda fd, position, size: call(fd, _KEEP_SIZE, position, size))
 
 
 _KEEP_SIZE = 1
 _NOWAIT = getattr(os, "RWF_NOWAIT", 0) if hasattr(os, "preadv") else 0
 _FULLFSYNC = getattr(fcntl, "F_FULLFSYNC", None)
 _FALLOCATE = load_fallocate()
+_SYNC_FILE_RANGE = _linux_call(("sync_file_range",), ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+_RANGE_WRITE = 2
+_NOT_OFFERED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP})
 _FLAGS = {
     "read": os.O_RDONLY,
     "write": os.O_RDWR,
@@ -251,6 +260,20 @@ class OsFile:
         if hasattr(os, "posix_fadvise"):
             # The kernel keeps pages that the range covers only in part.
             os.posix_fadvise(self._fd, position & -mmap.PAGESIZE, 0, os.POSIX_FADV_DONTNEED)
+
+
+def start_write_back(files: Iterable[object]) -> None:
+    """Let the disk work on all of these at once, before they are synced one by one. Raises OSError.
+
+    Nothing is durable afterwards. As it does not wait, it takes no error away from the sync that follows.
+    """
+    for file in files:
+        if _SYNC_FILE_RANGE is not None and isinstance(file, OsFile):
+            try:
+                _SYNC_FILE_RANGE(file._fd, 0, 0, _RANGE_WRITE)
+            except OSError as error:
+                if error.errno not in _NOT_OFFERED:  # Sandboxes refuse calls that they do not know.
+                    raise
 
 
 def _calls(buffers: Sequence[Buffer]) -> Iterator[list[Buffer]]:

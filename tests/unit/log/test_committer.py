@@ -1,9 +1,11 @@
 from __future__ import annotations
 
 import errno
+import sys
 
 import pytest
 
+from rivven.log import files as files_module
 from rivven.log.committer import SYNCFS_FROM, Committer, SyncPlan
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.threads import StepThreads
@@ -173,3 +175,26 @@ def test_without_a_descriptor_a_round_waits_and_its_jobs_run_again() -> None:
     assert member.ended == ["synced"]
     assert s.failures == [] and s.committer.failure is None
     assert s.files.faults == [] or all(fault.times == 0 for fault in s.files.faults)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has sync_file_range")
+@pytest.mark.parametrize(
+    ("refusal", "ended"), [(None, "synced"), (errno.ENOSYS, "synced"), (errno.EIO, "failed 5")]
+)
+def test_the_write_back_of_all_files_starts_before_the_first_sync(tmp_path, monkeypatch, refusal, ended):
+    calls, start = [], files_module._SYNC_FILE_RANGE
+
+    def started(*arguments):
+        calls.append("start")
+        if refusal:
+            raise OSError(refusal, "refused")
+        start(*arguments)
+
+    monkeypatch.setattr(files_module, "_SYNC_FILE_RANGE", started)
+    monkeypatch.setattr(files_module, "_sync_data", lambda _: calls.append("sync"))
+    s = _Setup(0)
+    s.members = [_Member(files_module.OsFiles(), f"{tmp_path}/{name}") for name in "ab"]
+    s.write(0, 1)
+    s.threads.run_until_idle()
+    assert [member.ended for member in s.members] == [[ended]] * 2
+    assert calls == (["start", "start", "sync", "sync"] if ended == "synced" else ["start"])
