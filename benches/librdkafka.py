@@ -83,7 +83,7 @@ def produce_in_rounds(
 ) -> tuple[int, float]:
     """Like `produce_for`. A round hands over `records` once, and again until `round_seconds` have passed.
 
-    It is a transaction if `conf` has a transactional id, and ends with a flush otherwise.
+    It ends with a flush, and is a transaction if `conf` has a transactional id.
     """
     transactional = "transactional.id" in conf
 
@@ -92,10 +92,9 @@ def produce_in_rounds(
             _check(_lib.rd_kafka_begin_transaction(producer.handle))
         producer.write(records)
         producer.write_for(length)
+        producer.flush()  # Without delivery reports, the commit's own flush would look only every 10 ms.
         if transactional:
             _check(_lib.rd_kafka_commit_transaction(producer.handle, -1))
-        else:
-            producer.flush()
 
     with BatchProducer(conf, topic, partitions, [b"x" * record_bytes] * records) as producer:
         if transactional:
