@@ -23,7 +23,7 @@ from tests.shipped.connection import Connection
 
 GROUP = "transactions"
 PARTITIONS = 3
-ROUNDS = 3
+ROUNDS = 7
 PAIRS = 10
 SHAPES = {"100 records": (100, 0.0), "100 ms": (1000, 0.1)}
 """The records that the client is given at a time, and for how long before it commits or flushes."""
