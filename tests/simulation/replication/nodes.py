@@ -25,6 +25,7 @@ from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.service import Replication
+from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.compaction_pass import CompactionPass, PassSettings
@@ -39,7 +40,11 @@ from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
 
-SETTINGS = {"num.partitions": 1, "min.insync.replicas": 2, "replica.lag.time.max.ms": 2000}
+SETTINGS = broker_defaults() | {
+    "num.partitions": 1,
+    "min.insync.replicas": 2,
+    "replica.lag.time.max.ms": 2000,
+}
 TURNS_MAX = 500_000
 
 
@@ -94,7 +99,7 @@ class Process:
         self.committed = MetadataMachine(BrokerValues(node_id, SETTINGS))
         self.on_commit, self.on_registered = [], []
         self.applied_index = self.epoch = 0
-        self.handler = self.power_left = None
+        self.handlers, self.requests, self.power_left = {}, set(), None
         self.leased, self.deaf, self.disk_stalls = True, False, False
         self.catch_up()
         limits = LogLimits(thread_write_bytes=world.random.choice(world.thread_write_bytes))
@@ -114,6 +119,7 @@ class Process:
         await self.replicas.sync_with(self.metadata.image)
         await self.directory.retain_only(self.metadata.image.topics_by_id)
         Replication(self.replicas, self.metadata, self, self, world, self.tasks, self.metrics).start()
+        await world.started(self)
         while True:
             known = world.image.nodes.by_id[self.node_id]
             if not known.alive or known.epoch != self.epoch:
@@ -147,22 +153,29 @@ class Process:
         self.catch_up()
         return reply
 
-    def serve(self, call, handler):
-        self.handler = handler
+    def request(self, work):
+        """A task that ends with this process. Its exception is the caller's business."""
+        task = asyncio.create_task(work)
+        self.requests.add(task)
+        task.add_done_callback(lambda _: self.requests.remove(task) or task.cancelled() or task.exception())
+        return task
 
-    def reach(self, node_id):
+    def serve(self, call, handler):
+        self.handlers[call] = handler
+
+    def reach(self, node_id, call):
         other = self.world.up.get(node_id)
-        if other is None or other.handler is None or (self.node_id, node_id) in self.world.cut:
+        if other is None or call not in other.handlers or (self.node_id, node_id) in self.world.cut:
             raise Unreachable("no route")
         return other
 
-    def deliver(self, other, request):
+    def deliver(self, other, call, request):
         self.world.seen["fetch bytes"] += len(request)
-        return other.handler(Peer(self.node_id, "", "", b"", ""), memoryview(request))
+        return other.handlers[call](Peer(self.node_id, "", "", b"", ""), memoryview(request))
 
     async def call(self, node_id, call, request, seconds):
-        other = self.reach(node_id)
-        answer = other.tasks.spawn(self.deliver(other, b"".join(request)), "answer")
+        other = self.reach(node_id, call)
+        answer = other.request(self.deliver(other, call, b"".join(request)))
         await asyncio.wait([answer])
         await self.world.travel()
         if answer.cancelled() or self.world.unlucky() or (self.node_id, node_id) in self.world.cut:
@@ -172,7 +185,7 @@ class Process:
 
     def cast(self, node_id, call, message):
         with suppress(Unreachable):
-            self.deliver(self.reach(node_id), message)
+            self.deliver(self.reach(node_id, call), call, message)
 
     def step(self):
         """The power goes only within the work of a thread, where nothing of the loop has to be unwound."""
@@ -192,7 +205,7 @@ class Process:
 
     def end(self):
         self.deaf = True
-        for task in (*self.tasks._tasks, *self.directory._context._unstoppable._tasks):
+        for task in (*self.requests, *self.tasks._tasks, *self.directory._context._unstoppable._tasks):
             task.cancel()
 
 
@@ -253,12 +266,15 @@ class World:
             self.loop.call_later(self.random.choice((0, 0.002, 0.03)), process.catch_up)
         return outcome.replies[0][1]
 
-    def enrol(self, node):
-        self.decide(EnrolNode(node, f"key {len(self.commits)}", "", (1, 1), approved=True))
+    def enrol(self, node, levels=(1, 1)):
+        self.decide(EnrolNode(node, f"key {len(self.commits)}", "", levels, approved=True))
 
     def spawn(self, node):
         if node not in self.up:
             self.up[node] = Process(self, node)
+
+    async def started(self, process):
+        """A subclass starts further services of a process here."""
 
     async def start(self, *nodes):
         await asyncio.sleep(0.01)
@@ -277,8 +293,10 @@ class World:
 
     async def stop(self, node):
         process = self.up[node]
-        process.deaf, process.handler, process.power_left, process.disk_stalls = True, None, None, False
+        process.deaf, process.handlers, process.power_left, process.disk_stalls = True, {}, None, False
         self.fence(node)
+        for request in process.requests:
+            request.cancel()
         await process.tasks.cancel_all()
         await process.directory.close()
         await process.tasks.cancel_all()

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.links import Peer
+from rivven.cluster.links import Call, Peer
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.replication import leader, messages
@@ -182,7 +182,7 @@ async def test_a_follower_joins_under_steady_load(world):
 @simulated
 async def test_a_follower_with_a_full_disk_steps_aside_and_comes_back(world):
     await world.topic()
-    world.up[1].handler.__self__._lag_seconds = 1000
+    world.up[1].handlers[Call.FETCH].__self__._lag_seconds = 1000
     world.disks[3].faults += [
         Fault("write", errno.ENOSPC, ".log", times=99),
         Fault("make_directory", errno.ENOSPC, times=99),
@@ -435,7 +435,7 @@ async def test_malformed_and_repeated_messages_are_refused(world):
     repeated = messages.encode(messages.Fetch(world.up[2].epoch, 0, 0, [], [], False))
     for request in (b"", b"\x93\x00\x01\x02", repeated):
         with pytest.raises(RivvenError):
-            world.up[1].handler(Peer(2, "", "", b"", ""), memoryview(request))
+            world.up[1].handlers[Call.FETCH](Peer(2, "", "", b"", ""), memoryview(request))
     for answer in (b"", messages.encode_parts([messages.Part(b"", 0, 0, 0, 0, size=1)])):
         with pytest.raises(RivvenError):
             list(messages.decode_answer(memoryview(answer)))
