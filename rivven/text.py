@@ -7,6 +7,7 @@ through here: people see escapes, programs get escapes of their format and so th
 
 from __future__ import annotations
 
+import ipaddress
 import json
 import re
 from collections.abc import Callable, Iterable
@@ -104,3 +105,12 @@ def _shown(character: str) -> str:
 
 def _json_escape(character: str) -> str:
     return json.dumps(character)[1:-1]
+
+
+def is_address(text: str) -> bool:
+    """Whether it is an IPv4 or IPv6 address."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 
 class ResourceType(IntEnum):
@@ -128,3 +128,40 @@ class TopicPartition(NamedTuple):
 QuotaEntity = tuple[tuple[str, str | None], ...]
 """Whom a quota is for: sorted pairs of entity type and name; the name None means every one without its own
 (KIP-546). Types are user, client-id, ip and, beyond Kafka, topic."""
+
+
+AUDITED_CHANGES = (
+    "topic_create",
+    "topic_delete",
+    "topic_alter",
+    "records_delete",
+    "config_change",
+    "acl_change",
+    "user_change",
+    "token_change",
+    "role_change",
+    "policy_change",
+    "key_change",
+    "session_change",
+    "group_change",
+    "quota_change",
+    "cluster_change",
+)
+"""Types of administrative changes: intent before, result after."""
+
+
+class Revocable(Protocol):
+    """What a revocation is recognised by; `identity.authenticator.Credential` is one."""
+
+    @property
+    def kind(self) -> str: ...
+    @property
+    def id(self) -> str: ...
+    @property
+    def issuer(self) -> str: ...
+    @property
+    def subject(self) -> str: ...
+    @property
+    def serial(self) -> str: ...
+    @property
+    def issued_at_ms(self) -> int | None: ...

@@ -18,7 +18,7 @@ Buffer = bytes | bytearray | memoryview
 OpenMode = Literal["read", "write", "create", "new"]
 """read: existing, read only. write: existing. create: existing or new. new: must not exist."""
 
-_FLAGS: Final = {
+OPEN_FLAGS: Final = {
     "read": os.O_RDONLY,
     "write": os.O_RDWR,
     "create": os.O_RDWR | os.O_CREAT,
@@ -60,7 +60,7 @@ class Files(Protocol):
 
 def open_private(path: str, mode: OpenMode) -> int:
     """The descriptor of a file that no other user can read or write. Raises KeyFileRefused and OSError."""
-    fd = os.open(path, _FLAGS[mode] | os.O_CLOEXEC, 0o600)
+    fd = os.open(path, OPEN_FLAGS[mode] | os.O_CLOEXEC, 0o600)
     found = os.fstat(fd)
     if stat.S_ISREG(found.st_mode) and stat.S_IMODE(found.st_mode) & 0o077:
         os.close(fd)

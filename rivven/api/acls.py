@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Any, TypeVar
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require
+from rivven.api.rules import Require, denial_text
 from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, named
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage
@@ -28,7 +28,6 @@ _Created = m.CreateAclsResponse.AclCreationResult
 _FilterResult = m.DeleteAclsResponse.DeleteAclsFilterResult
 _Matched = m.DeleteAclsResponse.DeleteAclsMatchingAcl
 
-DENIED = "not authorised"
 
 RULES_AT_ONCE = 500
 """Rules added or removed by one command, which blocks the event loop."""
@@ -37,21 +36,17 @@ _Code = TypeVar("_Code", bound=IntEnum)
 
 
 def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
-    return m.DescribeAclsResponse(error_code=code, error_message=_text(code))
+    return m.DescribeAclsResponse(error_code=code, error_message=denial_text(code))
 
 
 def _create_failed(request: Any, _version: int, code: ErrorCode) -> Any:
-    results = [_Created(error_code=code, error_message=_text(code))] * len(request.creations)
+    results = [_Created(error_code=code, error_message=denial_text(code))] * len(request.creations)
     return m.CreateAclsResponse(results=results)
 
 
 def _delete_failed(request: Any, _version: int, code: ErrorCode) -> Any:
-    results = [_FilterResult(error_code=code, error_message=_text(code))] * len(request.filters)
+    results = [_FilterResult(error_code=code, error_message=denial_text(code))] * len(request.filters)
     return m.DeleteAclsResponse(filter_results=results)
-
-
-def _text(code: ErrorCode) -> str | None:
-    return DENIED if code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED else None
 
 
 DESCRIBE_ACLS_RULES = (Require(Operation.DESCRIBE, ResourceType.CLUSTER, denied=_describe_failed),)

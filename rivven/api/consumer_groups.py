@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from typing import Any
 
 from rivven.api.context import RequestContext
@@ -81,22 +82,8 @@ class ConsumerGroupHandlers:
 
     async def describe(self, context: RequestContext, request: Any) -> Any:
         """Clients try DescribeGroups for a group that is not found here."""
-        response, turn = _Describe(), this_turn()
-        for group_id in dict.fromkeys(request.group_ids):
-            try:
-                entry = await self._describe(context, group_id)
-                if request.include_authorized_operations:
-                    entry.authorized_operations = context.access.authorized_operations(
-                        ResourceType.GROUP, group_id
-                    )
-            except RivvenError as error:
-                entry = _Describe.DescribedGroup(
-                    error_code=error.code, error_message=error.message, group_id=group_id
-                )
-            response.groups.append(entry)
-            if turn.over():
-                await turn.next()
-        return response
+        one = partial(self._describe, context)
+        return _Describe(groups=await describe_each(context, request, one, _Describe.DescribedGroup))
 
     async def _describe(self, context: RequestContext, group_id: str) -> Any:
         group = self._coordinator.consumer_group(group_id)
@@ -143,6 +130,26 @@ class ConsumerGroupHandlers:
                         )
                     )
         return assignment
+
+
+async def describe_each(
+    context: RequestContext, request: Any, describe: Callable[[str], Awaitable[Any]], entry_type: type
+) -> list[Any]:
+    """The entries for a request that describes groups of one of the newer types. A group may fail alone."""
+    entries, turn = [], this_turn()
+    for group_id in dict.fromkeys(request.group_ids):
+        try:
+            entry = await describe(group_id)
+            if request.include_authorized_operations:
+                entry.authorized_operations = context.access.authorized_operations(
+                    ResourceType.GROUP, group_id
+                )
+        except RivvenError as error:
+            entry = entry_type(error_code=error.code, error_message=error.message, group_id=group_id)
+        entries.append(entry)
+        if turn.over():
+            await turn.next()
+    return entries
 
 
 async def require_describe(context: RequestContext, names: Collection[str]) -> None:

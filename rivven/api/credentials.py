@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require
+from rivven.api.rules import Require, denial_text
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
@@ -20,25 +20,20 @@ _Described = m.DescribeUserScramCredentialsResponse.DescribeUserScramCredentials
 _Info = m.DescribeUserScramCredentialsResponse.CredentialInfo
 _Altered = m.AlterUserScramCredentialsResponse.AlterUserScramCredentialsResult
 
-DENIED = "not authorised"
 
 USERS_AT_ONCE = 100
 """Users whose credentials are changed by one command, which blocks the event loop."""
 
 
 def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
-    return m.DescribeUserScramCredentialsResponse(error_code=code, error_message=_text(code))
+    return m.DescribeUserScramCredentialsResponse(error_code=code, error_message=denial_text(code))
 
 
 def _alter_failed(request: Any, _version: int, code: ErrorCode) -> Any:
     users = dict.fromkeys(change.name for change in (*request.deletions, *request.upsertions))
     return m.AlterUserScramCredentialsResponse(
-        results=[_Altered(user=user, error_code=code, error_message=_text(code)) for user in users]
+        results=[_Altered(user=user, error_code=code, error_message=denial_text(code)) for user in users]
     )
-
-
-def _text(code: ErrorCode) -> str | None:
-    return DENIED if code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED else None
 
 
 DESCRIBE_USER_SCRAM_CREDENTIALS_RULES = (

@@ -32,9 +32,6 @@ METADATA_RULES = (Filter(),)
 IDS_SINCE = 12
 """The first version whose answer can describe a topic that was asked for by id only (KIP-516)."""
 
-NOT_ASKED = -2147483648
-"""Authorized operations that were not asked for (KIP-430)."""
-
 
 class Topics(Protocol):
     """The committed topics."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require
+from rivven.api.rules import Require, denial_text
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
@@ -18,22 +18,16 @@ _Described = m.DescribeClientQuotasResponse
 _Altered = m.AlterClientQuotasResponse
 
 
-DENIED = "not authorised"
-
 ENTITIES_AT_ONCE = 100
 """Entities whose quotas are changed by one command, which blocks the event loop."""
 
 
 def _describe_failed(_request: Any, _version: int, code: ErrorCode) -> Any:
-    return _Described(error_code=code, error_message=_text(code), entries=None)
+    return _Described(error_code=code, error_message=denial_text(code), entries=None)
 
 
 def _alter_failed(request: Any, _version: int, code: ErrorCode) -> Any:
-    return _Altered(entries=[_answer(entry, code, _text(code)) for entry in request.entries])
-
-
-def _text(code: ErrorCode) -> str | None:
-    return DENIED if code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED else None
+    return _Altered(entries=[_answer(entry, code, denial_text(code)) for entry in request.entries])
 
 
 DESCRIBE_CLIENT_QUOTAS_RULES = (

@@ -98,3 +98,11 @@ class Split:
 
 
 Rule = Open | Self_ | Filter | Permission | Split
+
+
+DENIED = "not authorised"
+
+
+def denial_text(code: ErrorCode) -> str | None:
+    """The message of an answer that a `Require` on the cluster builds, also for failures of other kinds."""
+    return DENIED if code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED else None

@@ -13,7 +13,7 @@ from typing import Any
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.offsets import wait_for_high_watermark
-from rivven.api.rules import Filter, Split
+from rivven.api.rules import DENIED, Filter, Split
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
@@ -38,7 +38,6 @@ HIGH_WATERMARK = -1
 
 NO_LOW_WATERMARK = -1
 
-DENIED = "not authorised"
 
 CHANGES_AT_ONCE = 100
 """Topics changed by one commit of the metadata. Each blocks the event loop for about 50 µs."""

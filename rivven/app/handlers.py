@@ -95,7 +95,7 @@ def build_handlers(
     encryption = EncryptionRule(key_names)
     configs = ConfigHandlers(metadata, replicas, explicit, encryption, facts)
     quorum = QuorumHandlers(metadata, membership)
-    group_offsets = GroupOffsetHandlers(groups, lambda name: _partition_count(metadata, name))
+    group_offsets = GroupOffsetHandlers(groups, metadata.partition_count)
     versions = partial(quorum.versions, telemetry=sink is not None)
     return HandlerSet(
         versions=VersionsHandler(versions, metadata.image.cluster_id, metadata.node_id),
@@ -146,11 +146,6 @@ def _fetch_handler(
     return FetchHandler(
         replicas, lambda: metadata.image.topics_by_id, sessions, responses, bytes_max, metrics, topology
     )
-
-
-def _partition_count(metadata: MetadataService, name: str) -> int:
-    topic = metadata.image.topics.get(name)
-    return 0 if topic is None else topic.partitions
 
 
 def _token_handlers(metadata: MetadataService, tokens: TokenService) -> DelegationTokenHandlers:

@@ -76,7 +76,7 @@ class Limiting:
             return family.version, family.values
 
         self.quotas = Quotas(quotas, request_rates(config))
-        self.throttling = Throttling(self.quotas, clock, metrics, lambda name: _partitions(metadata, name))
+        self.throttling = Throttling(self.quotas, clock, metrics, metadata.partition_count)
         metadata.on_commit(lambda _events: self.throttling.refresh())
         rate = config.broker["max.connection.creation.rate"]
         assert isinstance(rate, int)
@@ -127,8 +127,3 @@ def topic_names(config: Config) -> TopicNameRule:
 
 def _rate(rate: RateConfig | None) -> RequestRate | None:
     return None if rate is None else RequestRate(rate.requests_per_second, rate.burst)
-
-
-def _partitions(metadata: MetadataService, name: str) -> int:
-    topic = metadata.image.topics.get(name)
-    return 0 if topic is None else topic.partitions

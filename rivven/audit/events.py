@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final, Protocol
 
-from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+from rivven.types import AUDITED_CHANGES, CLUSTER_NAME, Operation, Principal, ResourceType
 
 Fact = str | int | bool | None | Sequence[str]
 """What a detail may be."""
@@ -31,24 +31,7 @@ AUTHENTICATION = "authentication"
 AUTHORIZATION = "authorization"
 SESSION = "session"
 LIFECYCLE = "lifecycle"
-CHANGES: Final = (
-    "topic_create",
-    "topic_delete",
-    "topic_alter",
-    "records_delete",
-    "config_change",
-    "acl_change",
-    "user_change",
-    "token_change",
-    "role_change",
-    "policy_change",
-    "key_change",
-    "session_change",
-    "group_change",
-    "quota_change",
-    "cluster_change",
-)
-"""Types of administrative changes: intent before, result after."""
+CHANGES: Final = AUDITED_CHANGES
 EVENT_TYPES: Final = (AUTHENTICATION, AUTHORIZATION, SESSION, LIFECYCLE, *CHANGES)
 """What `audit.events` can name. The trail's own events (`audit`) cannot be turned off."""
 AUDIT = "audit"

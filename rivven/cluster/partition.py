@@ -18,6 +18,7 @@ from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, St
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reading import ReadResult
 from rivven.log.store import LogStore
+from rivven.log.threads import settle
 from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.records.control import Marker, build_marker
@@ -216,7 +217,7 @@ class Partition:
             except RivvenError as error:
                 future.set_exception(error)
             else:
-                self.when_committed(offset, partial(_settle, future))
+                self.when_committed(offset, partial(settle, future))
 
         self.in_order(append)
         await future
@@ -300,18 +301,9 @@ class Partition:
     async def wait_committed(self, last_offset: int) -> None:
         """Wait until `last_offset` is below the high watermark; raises RivvenError if it never will be."""
         future = asyncio.get_running_loop().create_future()
-        self.when_committed(last_offset, partial(_settle, future))
+        self.when_committed(last_offset, partial(settle, future))
         await future
 
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         """Committed batches from `offset`, cold reads allowed."""
         return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)
-
-
-def _settle(future: asyncio.Future[None], error: RivvenError | None) -> None:
-    if future.done():
-        return
-    if error is None:
-        future.set_result(None)
-    else:
-        future.set_exception(error)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 
 from pydantic import Field, field_validator
@@ -11,6 +10,7 @@ from rivven.config.listeners import WILDCARD_HOSTS
 from rivven.config.quotas import NETWORKS_MAX, Cidr
 from rivven.config.tls import TlsConfig
 from rivven.config.values import Address, HostPort, Strict, parse_address
+from rivven.text import is_address
 
 NAMES_MAX = 32  # compared with the Host header of every request
 
@@ -64,14 +64,6 @@ class AdminConfig(Strict):
     def _are_host_names(cls, names: list[str]) -> list[str]:
         lowered = [name.lower().removeprefix("[").removesuffix("]") for name in names]
         for name in lowered:
-            if not _HOST_NAME.fullmatch(name) and not _is_address(name):
+            if not _HOST_NAME.fullmatch(name) and not is_address(name):
                 raise ValueError(f"{name!r} is not a host name or address (without port)")
         return lowered
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

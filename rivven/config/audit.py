@@ -9,30 +9,12 @@ from pydantic import Field, field_validator, model_validator
 
 from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, HostPort, Strict
+from rivven.types import AUDITED_CHANGES
 
 OUTPUTS_MAX = 8  # each takes a thread and a queue
 
-EVENT_NAMES = (
-    "authentication",
-    "authorization",
-    "session",
-    "lifecycle",
-    "topic_create",
-    "topic_delete",
-    "topic_alter",
-    "records_delete",
-    "config_change",
-    "acl_change",
-    "user_change",
-    "token_change",
-    "role_change",
-    "policy_change",
-    "key_change",
-    "session_change",
-    "group_change",
-    "quota_change",
-    "cluster_change",
-)
+
+EVENT_NAMES = ("authentication", "authorization", "session", "lifecycle", *AUDITED_CHANGES)
 """Everything `audit.events` can name; the same words as in the events (a test compares them)."""
 
 FACILITIES = (

@@ -10,6 +10,7 @@ from typing import Any
 
 from pydantic import Field, ValidationError
 
+from rivven.config.key_paths import key_path
 from rivven.config.load import PROBLEMS_MAX, parse_yaml, read_yaml
 from rivven.config.oidc import ISSUERS_MAX, OidcIssuerConfig
 from rivven.config.problems import ConfigError, Problem
@@ -41,17 +42,10 @@ def _issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
         details = error.errors(include_url=False, include_input=False)
     raise ConfigError(
         [
-            Problem(source, _key(detail["loc"]), _reason(detail["type"], detail["msg"]))
+            Problem(source, key_path(detail["loc"]), _reason(detail["type"], detail["msg"]))
             for detail in details[:PROBLEMS_MAX]
         ]
     )
-
-
-def _key(location: tuple[int | str, ...]) -> str:
-    path = ""
-    for part in location:
-        path += f"[{part}]" if isinstance(part, int) else f".{part}" if path else part
-    return path
 
 
 def _reason(kind: str, message: str) -> str:

@@ -8,7 +8,7 @@ Invalid text raises `WordError` with one sentence for its author.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, PatternType, ResourceType
@@ -202,22 +202,6 @@ def check_role_name(name: str) -> str:
     if not 0 < len(name) <= 100 or not all(c.isascii() and (c.isalnum() or c in "._-") for c in name):
         raise WordError(f"A role's name is up to 100 letters, digits, '.', '_' and '-', not {name[:120]!r}.")
     return name
-
-
-def words_of(grants: Iterable[Operation], resource_type: ResourceType) -> list[str]:
-    """The shortest list of actions on one type of resource that together grant `grants` and nothing else;
-    operations no action fits are written in capitals, as Kafka names them.
-    """
-    wanted = set(grants)
-    if Operation.ALL in wanted:
-        return [WILDCARD]
-    word, found, left = TYPE_WORDS[resource_type], [], set(wanted)
-    for action, by_type in ACTIONS.items():
-        operations = set(by_type.get(word, ()))
-        if operations and operations <= wanted and operations & left:
-            found.append(action)
-            left -= operations
-    return found + sorted(operation.name for operation in left)
 
 
 def pattern_text(resource_type: ResourceType, name: str, pattern_type: PatternType) -> str:

@@ -18,15 +18,9 @@ from rivven.groups.transition import Transition
 
 def check_sync(command: SyncGroup, group: Group | None) -> ErrorCode:
     """Whether the sync belongs to the present generation; NONE leads to `sync`."""
-    if not command.group_id:
-        return ErrorCode.INVALID_GROUP_ID
-    if group is None:
-        return ErrorCode.UNKNOWN_MEMBER_ID
-    error = check_member(group, command.member_id, command.instance_id)
-    if error is not ErrorCode.NONE:
+    error = heartbeat(command, group)
+    if group is None or error not in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
         return error
-    if command.generation != group.generation:
-        return ErrorCode.ILLEGAL_GENERATION
     if command.protocol_type is not None and command.protocol_type != group.protocol_type:
         return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
     if command.protocol is not None and command.protocol != group.protocol:
@@ -72,7 +66,7 @@ def _assign(transition: Transition, assignments: dict[str, bytes]) -> None:
         transition.answer_sync(member_id, ticket)
 
 
-def heartbeat(command: Heartbeat, group: Group | None) -> ErrorCode:
+def heartbeat(command: Heartbeat | SyncGroup, group: Group | None) -> ErrorCode:
     """The error code for a heartbeat. NONE and REBALANCE_IN_PROGRESS renew the session."""
     if not command.group_id:
         return ErrorCode.INVALID_GROUP_ID

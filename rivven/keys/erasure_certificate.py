@@ -13,13 +13,13 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import asdict
-from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
+from rivven.audit.events import timestamp
 from rivven.keys.erasure import Erasure
 
 FORMAT: Final = "rivven-erasure-certificate"
@@ -237,9 +237,3 @@ _PLAINTEXT_LIMIT: Final = (
     "records of the partitions with plaintext_history: they were stored unencrypted, and a copy or the free"
     " blocks of a disk may still hold them",
 )
-
-
-def timestamp(at_ms: int) -> str:
-    """RFC 3339 in UTC with milliseconds."""
-    moment = datetime.fromtimestamp(at_ms // 1000, UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{at_ms % 1000:03d}Z"

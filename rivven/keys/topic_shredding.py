@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 
-from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
+from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact, timestamp
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
@@ -29,7 +29,6 @@ from rivven.keys.erasure import (
     bounded,
     with_formerly_plain,
 )
-from rivven.keys.erasure_certificate import timestamp
 from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.keks import Keks

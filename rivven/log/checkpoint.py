@@ -35,7 +35,7 @@ from rivven.errors import StorageFailed
 from rivven.log.committer import NOTHING, Committer, SyncPlan
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
-from rivven.log.threads import Cancellable, Job, Threads, Worker
+from rivven.log.threads import Cancellable, Job, Threads, Worker, settle
 
 _log = logging.getLogger("rivven.log")
 
@@ -204,7 +204,7 @@ class CheckpointKeeper:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if log is not None and not log.deleted:
             self._moved[log] = None
-        self._waiting.append(partial(_wake, future))
+        self._waiting.append(partial(settle, future))
         self._mark()
         await future
 
@@ -280,15 +280,6 @@ class CheckpointKeeper:
     def _mark(self) -> None:
         if self._committer is not None:
             self._committer.mark_dirty(self)
-
-
-def _wake(future: asyncio.Future[None], failure: StorageFailed | None) -> None:
-    if future.done():
-        return
-    if failure is None:
-        future.set_result(None)
-    else:
-        future.set_exception(failure)
 
 
 ENDS_NAME = "durable-ends"

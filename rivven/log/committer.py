@@ -96,7 +96,6 @@ class Committer:
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
         self._held: list[Job] = []
-        self._idle_waiters: list[Job] = []
         self._scheduled = False
         self.running = False
         self.covers_all = False
@@ -123,19 +122,12 @@ class Committer:
         self.after_round(ended.set)
         await ended.wait()
 
-    def when_idle(self, callback: Job) -> None:
-        """Call back on the loop once nothing is dirty and no round runs, or the directory failed."""
-        if self._dirty or self.running or self._scheduled:
-            self._idle_waiters.append(callback)
-        else:
-            self._threads.soon(callback)
-
     def run(self, job: Job) -> None:
         """Run a job on the commit thread, between rounds; it must catch its own failures."""
         self.worker.submit(job)
 
     def close(self) -> None:
-        """Stop the thread. Callers wait for `when_idle` first; a running round ends without callbacks."""
+        """Stop the thread. A running round ends without callbacks."""
         self.worker.close()
 
     def fail(self, error: OSError) -> None:
@@ -146,7 +138,6 @@ class Committer:
         dirty, self._dirty = self._dirty, {}
         self._on_failed(error)
         self._tell_all(list(dirty), error)
-        self._wake_idle()
 
     def _start_round(self) -> None:
         self._scheduled = False
@@ -165,7 +156,6 @@ class Committer:
             jobs.extend(plan.jobs)
         if not members:
             self._release_held()
-            self._wake_idle()
             return
         self.running = True
         self.covers_all = len(files) + len(directories) >= SYNCFS_FROM
@@ -216,8 +206,6 @@ class Committer:
         self._release_held()
         if self._dirty:
             self._start_round()
-        else:
-            self._wake_idle()
 
     @staticmethod
     def _tell_all(members: Sequence[Syncable], error: OSError | None) -> None:
@@ -234,10 +222,3 @@ class Committer:
         held, self._held = self._held, []
         for callback in held:
             callback()
-
-    def _wake_idle(self) -> None:
-        if self._dirty or self.running or self._scheduled:
-            return
-        waiters, self._idle_waiters = self._idle_waiters, []
-        for waiter in waiters:
-            waiter()

@@ -17,11 +17,15 @@ import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Literal, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from rivven.log.descriptors import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
 from rivven.records.memory import uncleared
+from rivven_keys.files import OPEN_FLAGS
+from rivven_keys.files import Buffer as Buffer
+from rivven_keys.files import Lock as Lock
+from rivven_keys.files import OpenMode as OpenMode
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""
@@ -32,10 +36,6 @@ OPEN_RETRIES_MAX = 8
 """Attempts after running out of descriptors; each halves the cache, 8 empty any cache that fits in a process.
 """
 
-
-Buffer = bytes | bytearray | memoryview
-OpenMode = Literal["read", "write", "create", "new"]
-"""read: existing, read only. write: existing. create: existing or new. new: must not exist."""
 
 VECTORS_MAX = 1024
 """Buffers per positioned write: Linux' IOV_MAX, the kernel refuses more."""
@@ -79,12 +79,6 @@ class File(Protocol):
     def forget_cached(self, position: int) -> None:
         """Drop clean cached pages from `position` on, so that the next read comes from the disk (a hint)."""
         ...
-
-
-class Lock(Protocol):
-    """A lock held until `release` or the end of the process."""
-
-    def release(self) -> None: ...
 
 
 class Files(Protocol):
@@ -176,12 +170,6 @@ _FALLOCATE = load_fallocate()
 _SYNC_FILE_RANGE = _linux_call(("sync_file_range",), ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
 _RANGE_WRITE = 2
 _NOT_OFFERED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP})
-_FLAGS = {
-    "read": os.O_RDONLY,
-    "write": os.O_RDWR,
-    "create": os.O_RDWR | os.O_CREAT,
-    "new": os.O_RDWR | os.O_CREAT | os.O_EXCL,
-}
 _WOULD_BLOCK = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
 
 
@@ -301,7 +289,7 @@ class OsFiles:
         self._watched: dict[str, int] = {}
 
     def open(self, path: str, mode: OpenMode) -> File:
-        return OsFile(os.open(path, _FLAGS[mode] | os.O_CLOEXEC, 0o600))
+        return OsFile(os.open(path, OPEN_FLAGS[mode] | os.O_CLOEXEC, 0o600))
 
     def list(self, directory: str) -> list[str]:
         return os.listdir(directory)

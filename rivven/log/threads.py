@@ -13,7 +13,7 @@ import queue
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 Job = Callable[[], None]
@@ -132,19 +132,19 @@ async def on_worker(threads: Threads, worker: Worker, function: Callable[[], T])
         try:
             result = function()
         except Exception as error:  # noqa: BLE001 - it is raised in the waiter
-            threads.post(partial(_fail, future, error))
+            threads.post(partial(settle, future, error))
         else:
-            threads.post(partial(_succeed, future, result))
+            threads.post(partial(settle, future, None, result))
 
     worker.submit(job)
     return await future
 
 
-def _succeed(future: asyncio.Future[T], result: T) -> None:
-    if not future.done():
+def settle(future: asyncio.Future[Any], error: Exception | None, result: object = None) -> None:
+    """Give a future its outcome, unless its waiter has gone."""
+    if future.done():
+        return
+    if error is None:
         future.set_result(result)
-
-
-def _fail(future: asyncio.Future[T], error: Exception) -> None:
-    if not future.done():
+    else:
         future.set_exception(error)

@@ -30,9 +30,6 @@ Records = bytes | memoryview | list[bytes | memoryview] | None
 FOREVER: Final = 32767
 """The end of an open span: versions are int16."""
 
-PRIMITIVES: Final = frozenset(
-    {"i8", "i16", "u16", "i32", "i64", "f64", "boolean", "string", "blob", "records", "uuid"}
-)
 
 Span = tuple[int, int]
 

@@ -66,10 +66,6 @@ class Access:
         """`probe` about the cluster."""
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
-    def allowed_cluster(self, operation: Operation) -> bool:
-        """Whether the subject may perform `operation` on the cluster."""
-        return self.decide(operation, ResourceType.CLUSTER, CLUSTER_NAME).allowed
-
     def allowed_any(self, operation: Operation, resource_type: ResourceType) -> bool:
         """Whether the subject may perform `operation` on some resource of the type (KIP-679)."""
         self.used = True

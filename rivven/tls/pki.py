@@ -20,6 +20,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
+from rivven.text import is_address
+
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 KEY_KINDS: Final = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
@@ -295,11 +297,7 @@ def _load_key(pem: bytes, passphrase: str | None) -> PrivateKey:
 def _kind_of(text: str) -> str:
     if "://" in text:
         return "uri"
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return "dns"
-    return "ip"
+    return "ip" if is_address(text) else "dns"
 
 
 def _builder(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven.api.consumer_groups import require_describe
+from rivven.api.consumer_groups import describe_each, require_describe
 from rivven.api.context import RequestContext
 from rivven.api.share.relay import Relay
 from rivven.core.turns import this_turn
@@ -13,7 +13,6 @@ from rivven.groups.settings import name_fits
 from rivven.groups.share.commands import JOIN, LEAVE, Beat, Describe, Member
 from rivven.groups.share.groups import ShareGroup, setting
 from rivven.protocol import messages as m
-from rivven.types import ResourceType
 
 MEMBER_ID_BYTES_MAX = 64
 """It is stored with every lock. Clients send a UUID."""
@@ -71,20 +70,10 @@ async def heartbeat(relay: Relay, context: RequestContext, request: Any) -> Any:
 
 
 async def describe(relay: Relay, context: RequestContext, request: Any) -> Any:
-    response, turn = _Described(), this_turn()
-    for group_id in dict.fromkeys(request.group_ids):
-        try:
-            entry = await _described(relay, context, await relay.ask_here(group_id, Describe()))
-            if request.include_authorized_operations:
-                entry.authorized_operations = context.access.authorized_operations(
-                    ResourceType.GROUP, group_id
-                )
-        except RivvenError as error:
-            entry = _Described.Group(error_code=error.code, error_message=error.message, group_id=group_id)
-        response.groups.append(entry)
-        if turn.over():
-            await turn.next()
-    return response
+    async def one(group_id: str) -> Any:
+        return await _described(relay, context, await relay.ask_here(group_id, Describe()))
+
+    return _Described(groups=await describe_each(context, request, one, _Described.Group))
 
 
 async def _described(relay: Relay, context: RequestContext, group: ShareGroup) -> Any:

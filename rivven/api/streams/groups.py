@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from rivven.api.consumer_groups import require_describe
+from rivven.api.consumer_groups import describe_each, require_describe
 from rivven.api.context import RequestContext
 from rivven.api.group_members import Members
 from rivven.api.streams.internal_topics import InternalTopics
@@ -21,7 +21,6 @@ from rivven.groups.streams.commands import Host, Role, StreamsReply, Task
 from rivven.groups.streams.group import Description
 from rivven.groups.streams.topology import InternalTopic, Status, Topology, lay_out
 from rivven.protocol import messages as m
-from rivven.types import ResourceType
 
 TASK_OFFSET_INTERVAL_MS = 60_000
 NOT_STORED = 1
@@ -67,24 +66,13 @@ class StreamsGroupHandlers:
         )
 
     async def describe(self, context: RequestContext, request: Any) -> Any:
-        response, turn = _Described(), this_turn()
-        for group_id in dict.fromkeys(request.group_ids):
-            try:
-                entry = await self._describe(context, group_id)
-                if request.include_topology_description:
-                    entry.topology_description_status = NOT_STORED
-                if request.include_authorized_operations:
-                    entry.authorized_operations = context.access.authorized_operations(
-                        ResourceType.GROUP, group_id
-                    )
-            except RivvenError as error:
-                entry = _Described.DescribedGroup(
-                    error_code=error.code, error_message=error.message, group_id=group_id
-                )
-            response.groups.append(entry)
-            if turn.over():
-                await turn.next()
-        return response
+        async def one(group_id: str) -> Any:
+            entry = await self._describe(context, group_id)
+            if request.include_topology_description:
+                entry.topology_description_status = NOT_STORED
+            return entry
+
+        return _Described(groups=await describe_each(context, request, one, _Described.DescribedGroup))
 
     async def _describe(self, context: RequestContext, group_id: str) -> Any:
         group: Description | None = await self._coordinator.submit(DescribeStreams(group_id))

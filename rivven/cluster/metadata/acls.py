@@ -6,7 +6,6 @@ like protection. Where Kafka accepts such a rule it is stored, and `doubt_about`
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
@@ -16,6 +15,7 @@ from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.text import is_address
 from rivven.types import (
     CLUSTER_NAME,
     WILDCARD,
@@ -292,9 +292,5 @@ def _check_principal(principal: str) -> None:
 
 
 def _check_host(host: str) -> None:
-    if host == WILDCARD:
-        return
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        raise InvalidRequest("the host of a rule is '*' or one IP address") from None
+    if host != WILDCARD and not is_address(host):
+        raise InvalidRequest("the host of a rule is '*' or one IP address")

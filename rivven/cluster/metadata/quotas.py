@@ -6,7 +6,6 @@ Kafka there are quotas of topics, with the same keys as those of users.
 
 from __future__ import annotations
 
-import ipaddress
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
@@ -15,6 +14,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.family import EventCodec, Image
 from rivven.errors import InvalidRequest, RivvenError
+from rivven.text import is_address
 from rivven.types import QuotaEntity
 
 ENTITIES_MAX = 10_000
@@ -154,10 +154,8 @@ def _check_entity(entity: QuotaEntity) -> frozenset[str]:
 
 
 def _check_address(name: str) -> None:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        raise InvalidRequest(f"{name!r} is not an IP address") from None
+    if not is_address(name):
+        raise InvalidRequest(f"{name!r} is not an IP address")
 
 
 def _check_value(key: str, value: float) -> float:

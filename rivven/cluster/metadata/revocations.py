@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar
 
 from msgspec import Struct
 
@@ -18,6 +18,7 @@ from rivven.cluster.metadata.family import EventCodec, Image
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
+from rivven.types import Revocable
 
 REVOCATIONS_MAX = 100_000
 """All are kept in memory, about 0.5 KB each. A need for more means that credentials live too long."""
@@ -37,23 +38,6 @@ KINDS = (CERTIFICATE_FINGERPRINT, CERTIFICATE_SERIAL, JWT_ID, JWT_SUBJECT)
 
 _Key = tuple[str, str, str]
 """Kind, value, issuer."""
-
-
-class Revocable(Protocol):
-    """What a revocation is recognised by; `identity.authenticator.Credential` is one."""
-
-    @property
-    def kind(self) -> str: ...
-    @property
-    def id(self) -> str: ...
-    @property
-    def issuer(self) -> str: ...
-    @property
-    def subject(self) -> str: ...
-    @property
-    def serial(self) -> str: ...
-    @property
-    def issued_at_ms(self) -> int | None: ...
 
 
 class Revocation(Struct, frozen=True):

@@ -151,6 +151,11 @@ class MetadataService:
             return refused
         return self._runner.submit(command)
 
+    def partition_count(self, name: str) -> int:
+        """How many partitions a topic has, 0 if there is no such topic."""
+        topic = self.image.topics.get(name)
+        return 0 if topic is None else topic.partitions
+
     async def create_internal_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> Topic:
         """The broker's own topic; created with this count if missing, else returned as it is."""
         topic = self.image.topics.get(name)

@@ -38,7 +38,7 @@ class TokenOrigin(Struct, frozen=True):
     """The external identity that a token was issued under, with the fields that revocation needs.
 
     `kind` is jwt (`id` its ``jti``, then ``iss``, ``sub``, ``iat``) or certificate (`id` its SHA-256
-    fingerprint in hex, its issuer, serial in hex): the members of `metadata.revocations.Revocable`.
+    fingerprint in hex, its issuer, serial in hex): the members of `types.Revocable`.
     """
 
     kind: str

@@ -6,7 +6,6 @@ Callers may always ask about themselves. Asking about others needs Describe on t
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 from dataclasses import replace
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -17,6 +16,7 @@ from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Explainer, parse_question
+from rivven.text import is_address
 from rivven.types import Operation, ResourceType
 
 NAME_LENGTH_MAX = 2_048
@@ -290,12 +290,8 @@ def routes(explainer: Explainer) -> list[Route]:
 
 def _check_address(address: str) -> None:
     """Refuse anything but an IP address, since no request could come from it."""
-    if not address:
-        return
-    try:
-        ipaddress.ip_address(canonical_host(address))
-    except ValueError:
-        raise Problem(422, "address: must be an IP address") from None
+    if address and not is_address(canonical_host(address)):
+        raise Problem(422, "address: must be an IP address")
 
 
 def _question(action: str, resource: str) -> list[Action]:

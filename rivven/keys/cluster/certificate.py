@@ -6,10 +6,11 @@ import json
 import zlib
 from typing import Any, NamedTuple
 
+from rivven.audit.events import timestamp
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
-from rivven.keys.erasure_certificate import CLUSTER_VERSION, COMPLETE, FORMAT, LIMITS, PENDING, timestamp
+from rivven.keys.erasure_certificate import CLUSTER_VERSION, COMPLETE, FORMAT, LIMITS, PENDING
 
 STATEMENT = (
     "The topic was deleted in the whole cluster. Each node has its own keys. Every node that ever had a"

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec import Struct, msgpack
 
+from rivven.audit.events import timestamp
 from rivven.cluster.links import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
 from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.key_orders import GiveOrder, KeyOrder, KeyOrders
@@ -24,7 +25,7 @@ from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
 from rivven.keys.erasure import Erasure
-from rivven.keys.erasure_certificate import COMPLETE, PENDING, timestamp
+from rivven.keys.erasure_certificate import COMPLETE, PENDING
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import CertificateEntry, KeyOperationRefused, Rewrapped, RewriteProgress, Rotated

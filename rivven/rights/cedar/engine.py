@@ -10,7 +10,6 @@ resource) until policies, roles or - where policies mention time - the hour chan
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from operator import attrgetter
@@ -23,6 +22,7 @@ from rivven.rights.cedar.evaluation import Asker, Evaluator, Outcome
 from rivven.rights.cedar.expressions import Json, without_resource
 from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, RESOURCES, USER, is_valid
 from rivven.rights.roles import Memberships
+from rivven.text import is_address
 from rivven.types import Operation, ResourceType
 
 ANSWERS_MAX = 65_536
@@ -207,7 +207,7 @@ def context_of(known: Mapping[str, Any]) -> Json:
     context = dict(known)
     if "address" in context:
         address = context.pop("address")
-        if _is_address(address):
+        if is_address(address):
             context["address"] = {"__extn": {"fn": "ip", "arg": address}}
     return context
 
@@ -215,14 +215,6 @@ def context_of(known: Mapping[str, Any]) -> Json:
 def time_of(hour: int) -> dict[str, int]:
     """The attributes of the context about time, from the hours since the epoch, which was a Thursday."""
     return {"hour": hour % 24, "weekday": (hour // 24 + 3) % 7 + 1}
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 class CedarAuthorizer:

@@ -14,11 +14,9 @@ from rivven.core.actions import (
     WordError,
     check_role_name,
     grants_of,
-    operations_for,
     parse_member,
     parse_resource,
     pattern_text,
-    words_of,
 )
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
@@ -101,18 +99,6 @@ def test_the_built_in_roles_are_legal() -> None:
     for name, permits in BUILT_IN_ROLES.items():
         assert check_role_name(name) == name
         assert all(grants_of(permit) for permit in permits)
-
-
-def test_words_of_operations_grant_exactly_them() -> None:
-    for kind, valid in VALID_OPERATIONS.items():
-        for wanted in ({op} for op in valid):
-            words = words_of(wanted, kind)
-            word = pattern_text(kind, "x", LITERAL).partition(":")[0]
-            granted = {op for w in words if w in ACTIONS for op in operations_for(w, word)}
-            named = {op for op in wanted if op.name in words}
-            assert granted | named == wanted
-    assert words_of({Operation.ALL}, TOPIC) == ["*"]
-    assert words_of({Operation.READ, Operation.WRITE}, TOPIC) == ["produce", "consume"]
 
 
 def test_patterns_are_written_as_they_are_read() -> None:

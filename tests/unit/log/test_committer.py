@@ -136,19 +136,6 @@ def test_callbacks_after_a_round_come_before_the_next_begins() -> None:
     assert seen == [False] and s.rounds == [1, 1]
 
 
-@pytest.mark.parametrize("failed", [False, True])
-def test_idle_is_reported_also_after_a_failure(failed: bool) -> None:
-    s = _Setup(1)
-    s.write(0)
-    if failed:
-        s.files.faults.append(Fault("sync"))
-    idle: list[str] = []
-    s.committer.when_idle(lambda: idle.append("idle"))
-    assert idle == []
-    s.threads.run_until_idle()
-    assert idle == ["idle"]
-
-
 def test_one_member_that_raises_does_not_keep_the_others_waiting(caplog: pytest.LogCaptureFixture) -> None:
     s = _Setup(1)
 

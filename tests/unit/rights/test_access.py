@@ -10,7 +10,7 @@ from rivven.rights.authorizer import Decision, Subject, Verdict
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.operations import VALID_BITS, VALID_OPERATIONS
 from rivven.testing.authorizers import AllowAll, DenyAll
-from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.unit.rights.engines import Recorder
 
 TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
@@ -22,7 +22,7 @@ def test_without_a_subject_nothing_is_allowed() -> None:
     assert not access.allowed(READ, TOPIC, "orders")
     assert not access.probe(READ, TOPIC, "orders")
     assert not access.allowed_any(READ, TOPIC)
-    assert not access.allowed_cluster(Operation.DESCRIBE)
+    assert not access.allowed(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     assert access.filter(READ, TOPIC, ["orders"]) == set()
     assert access.authorized_operations(TOPIC, "orders") == 0
     assert access.decide(READ, TOPIC, "orders").reason == "not authenticated"
@@ -33,7 +33,7 @@ def test_used_tells_whether_anything_was_asked() -> None:
         lambda access: access.allowed(READ, TOPIC, "x"),
         lambda access: access.decide(READ, TOPIC, "x"),
         lambda access: access.probe(READ, TOPIC, "x"),
-        lambda access: access.allowed_cluster(READ),
+        lambda access: access.allowed(READ, ResourceType.CLUSTER, CLUSTER_NAME),
         lambda access: access.allowed_any(READ, TOPIC),
         lambda access: access.filter(READ, TOPIC, []),
         lambda access: access.authorized_operations(TOPIC, "x"),
@@ -52,7 +52,7 @@ def test_the_observer_hears_what_answers_a_request_and_no_listing() -> None:
     access.allowed(READ, TOPIC, "x")
     access.decide(READ, TOPIC, "y")
     access.allowed_any(WRITE, TOPIC)
-    access.allowed_cluster(Operation.CREATE)
+    access.allowed(Operation.CREATE, ResourceType.CLUSTER, CLUSTER_NAME)
     assert [action.resource_name for _, action, _ in heard.seen] == ["x", "y", "*", "kafka-cluster"]
     assert all(subject is ALICE and not decision.allowed for subject, _, decision in heard.seen)
     heard.seen.clear()

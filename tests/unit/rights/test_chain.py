@@ -22,7 +22,7 @@ from rivven.rights.authorizer import (
 from rivven.rights.chain import SCOPE, SUPER_USERS, AuthorizerChain, combine
 from rivven.rights.operations import VALID_BITS
 from rivven.testing.authorizers import AllowAll, DenyAll
-from rivven.types import Operation, Principal, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 from tests.unit.rights.engines import Miscounting, Mute, Raising, Silent
 
 TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
@@ -74,7 +74,7 @@ def test_a_chain_allows_if_somebody_does_and_nobody_denies(engines: list[Authori
         {"orders", "invoices"} if allowed else set()
     )
     assert access.authorized_operations(TOPIC, "orders") == (VALID_BITS[TOPIC] if allowed else 0)
-    assert access.allowed_cluster(Operation.CREATE) is allowed
+    assert access.allowed(Operation.CREATE, ResourceType.CLUSTER, CLUSTER_NAME) is allowed
     if not any(isinstance(engine, Miscounting) for engine in engines):
         assert access.allowed_any(WRITE, TOPIC) is allowed
 
