@@ -19,23 +19,10 @@ from confluent_kafka.admin import (
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from tests.cluster.served import in_racks, write
+from tests.cluster.served import write
 from tests.conformance.client import batch, fresh
 
 pytestmark = pytest.mark.cluster
-
-
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def cluster(shared):
-    shared.start()
-    shared.wait_whole()
-    return shared
 
 
 def result(futures):

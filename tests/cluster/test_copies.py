@@ -22,13 +22,6 @@ def shared(tmp_path_factory):
         yield cluster
 
 
-@pytest.fixture
-def cluster(shared):
-    shared.start()
-    shared.wait_whole()
-    return shared
-
-
 def produce(cluster, topic, *values, **arguments):
     node = cluster.leader(topic)
     with cluster.client(node) as client:

@@ -9,23 +9,10 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
-from tests.cluster.served import coordinator, in_racks, reassigned, write
+from tests.cluster.served import coordinator, reassigned, write
 from tests.conformance.client import fresh
 
 pytestmark = pytest.mark.cluster
-
-
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def cluster(shared):
-    shared.start()
-    shared.wait_whole()
-    return shared
 
 
 def join_request(group):

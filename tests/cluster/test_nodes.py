@@ -26,13 +26,6 @@ def shared(tmp_path_factory):
         yield cluster
 
 
-@pytest.fixture
-def cluster(shared):
-    shared.start()
-    shared.wait_whole()
-    return shared
-
-
 def counter(cluster, node_id, at):
     """The counter of one node as the member file of another has it."""
     content = (cluster[at].data / "member").read_bytes()

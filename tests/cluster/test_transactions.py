@@ -7,7 +7,7 @@ from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
-from tests.cluster.served import coordinator, in_racks
+from tests.cluster.served import coordinator
 from tests.conformance import sharing
 from tests.conformance.client import fresh
 from tests.conformance.member import Member, configure
@@ -26,19 +26,6 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
-
-
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    with in_racks(tmp_path_factory.mktemp("cluster")) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def cluster(shared):
-    shared.start()
-    shared.wait_whole()
-    return shared
 
 
 def coordinator_of(cluster, name):

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.conformance.client import Client
 from tests.interop.reference import Reference
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.connection import Account, Connection
@@ -127,3 +128,9 @@ def secret_topic(reference: Reference) -> str:
 def account_of(reference: Reference) -> Callable[[str, str], Account]:
     """Creates a user with a password and no rights."""
     return reference.create_user
+
+
+@pytest.fixture
+def wire(login):
+    with Client(login) as client:
+        yield client

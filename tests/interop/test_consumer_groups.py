@@ -12,7 +12,6 @@ from confluent_kafka import Consumer
 
 from rivven.protocol import messages as m
 from rivven_client import TLS, sync
-from tests.conformance.client import Client
 from tests.conformance.member import Member, described, listed
 from tests.conformance.transactional import settled, until
 from tests.interop.programs import CLIENTS
@@ -28,12 +27,6 @@ def login(tmp_path_factory):
     with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings) as broker:
         yield broker.connection()
     assert "Traceback" not in broker.logged(), broker.tail()
-
-
-@pytest.fixture
-def wire(login):
-    with Client(login) as client:
-        yield client
 
 
 def migrate(wire, classic, new):

@@ -6,7 +6,6 @@ from collections import Counter
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
-from tests.conformance.client import Client
 from tests.conformance.encrypted import encryption
 from tests.conformance.member import listed
 from tests.conformance.sharing import ACCEPT, Sharer, configure
@@ -28,12 +27,6 @@ def login(tmp_path_factory):
     ) as broker:
         yield broker.connection()
     assert "Traceback" not in broker.logged(), broker.tail()
-
-
-@pytest.fixture
-def wire(login):
-    with Client(login) as client:
-        yield client
 
 
 @pytest.fixture

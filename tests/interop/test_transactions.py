@@ -39,12 +39,6 @@ def login(encrypted):
 
 
 @pytest.fixture
-def wire(login):
-    with Client(login) as client:
-        yield client
-
-
-@pytest.fixture
 def topic(wire):
     return wire.create_topic()
 

@@ -30,6 +30,7 @@ from rivven.log.rewriting import Source, Target
 from rivven.log.sealed_traces import Traces, traces_of
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven_keys.provider import KeyContext
+from tests.unit.clock import ManualClock
 from tests.unit.keys.key_world import InlineThreads
 from tests.unit.keys.scripted_provider import ScriptedProvider
 from tests.unit.log.harness import TOPIC, Broker, batch_of
@@ -90,7 +91,7 @@ class Life:
             settings=KeySettings(),
             threads=InlineThreads(),
             tasks=Tasks(),
-            clock=_Clock(),
+            clock=ManualClock(1_700_000_000_000),
             entropy=os.urandom,
             traces_of=lambda asked: _traces(files, asked),
             pause=_never,
@@ -162,14 +163,6 @@ class Life:
         with suppress(PowerCut):
             loop.run_until_complete(asyncio.sleep(0))
         loop.close()
-
-
-class _Clock:
-    def now_ms(self) -> int:
-        return 1_700_000_000_000
-
-    def monotonic(self) -> float:
-        return 0.0
 
 
 def _traces(files: CrashFiles, asked: Any) -> Traces:

@@ -21,23 +21,13 @@ from rivven.records.batch import Record, build_batch, iterate_batches, parse_hea
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
+from tests.unit.clock import ManualClock
 from tests.unit.log.harness import checker_of, only_replica
 
 T = TypeVar("T")
 TOPIC = UUID("0a0b0c0d-0000-4000-8000-000000000001")
 ROOT = "/data"
 PRODUCERS = (7, 8)
-
-
-class SimulatedClock:
-    def __init__(self) -> None:
-        self.ms = 1_700_000_000_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 class Ledger:
@@ -70,7 +60,7 @@ class World:
         self.sealing = self.random.choice(("never", "always", "always", "at times"))
         self.files = CrashFiles()
         self.files.syncfs = self.random.random() < 0.5
-        self.clock = SimulatedClock()
+        self.clock = ManualClock(1_700_000_000_000)
         self.threads = StepThreads(self.random)
         self.loop = asyncio.new_event_loop()
         self.partitions = partitions

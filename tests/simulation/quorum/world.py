@@ -27,6 +27,7 @@ from rivven.machine.replicated import NotLeading, OutcomeUnknown, ReplicatedRunn
 from rivven.machine.state_machine import JournalRecord
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.threads import StepThreads
+from tests.unit.clock import ManualClock
 
 try:
     from rivven.machine import member as driver
@@ -40,11 +41,6 @@ SETTINGS = broker_defaults()
 
 class Violation(AssertionError):
     """Something that must always hold does not."""
-
-
-class StillClock:
-    def now_ms(self) -> int:
-        return 0
 
 
 def metadata_machine() -> MetadataMachine:
@@ -84,7 +80,7 @@ class Host:
 
     async def start(self) -> None:
         world = self.world
-        self.runner = ReplicatedRunner(world.machine, StillClock())
+        self.runner = ReplicatedRunner(world.machine, ManualClock(0))
         self.runner.on_commit.append(partial(world.committed, self.runner))
         self.runner.on_restore.append(lambda old: world.counts.update(["snapshots"]))
         send = partial(world.send, self, self.life)

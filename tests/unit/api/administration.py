@@ -19,11 +19,8 @@ from rivven.api import (
     topic_partitions,
     topics,
 )
-from rivven.api.dispatch import Dispatch, KafkaRequest
+from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
-from rivven.api.gate import Gate
-from rivven.api.session import ListenerInfo, Session
-from rivven.api.table import Row, Table
 from rivven.api.topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
@@ -35,25 +32,16 @@ from rivven.config.broker_settings import broker_defaults
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import OffsetOutOfRange, RivvenError, StorageFailed, UnknownTopicOrPartition
-from rivven.identity.authenticator import Authenticated
 from rivven.identity.users import Users
 from rivven.log.producers import ProducerEntry, SentBatch
 from rivven.protocol.api import ApiKey
-from rivven.protocol.codec import (
-    RequestHeader,
-    parse_response,
-    parse_response_header,
-    request_header_bytes,
-    write_request,
-)
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import DenyAll
 from rivven.testing.journal import MemoryJournal
-from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from tests.unit.api.calling import answer_of, dispatch_to
 
 NODE = 1
-LISTENER = ListenerInfo("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)
 
 
 class CountingLog:
@@ -148,17 +136,6 @@ class Disk:
         return 1000, 400
 
 
-class Silent:
-    """Counts nothing."""
-
-    def denied(self, api_key: int) -> None: ...
-    def failed(self, api_key: int) -> None: ...
-
-
-async def _no_raw_tokens(_session: Session, _token: bytes) -> list[bytes]:
-    raise AssertionError("SASL is not spoken here")
-
-
 class World:
     """Everything the administrative APIs touch. ``User:admin`` is a super user; others need rules."""
 
@@ -181,135 +158,38 @@ class World:
 
     async def start(self) -> World:
         await self.metadata.start()
-        table = Table(self._rows())
-        authorizer = AclAuthorizer(lambda: self.metadata.image.acls)
-        for deny_all, engine in ((False, authorizer), (True, DenyAll())):
-            self._dispatch[deny_all] = Dispatch(
-                table,
-                Gate(AuthorizerChain({"test": engine}, () if deny_all else ["User:admin"])),
-                SystemClock(),
-                Silent(),
-                _no_raw_tokens,
-            )
-        return self
-
-    def _rows(self) -> list[Row]:
         metadata, replicas = self.metadata, self.replicas
         rule = EncryptionRule(self.key_names)
         config = configs.ConfigHandlers(metadata, replicas, self.explicit, rule)
-        topic = topics.TopicHandlers(metadata, replicas, config.entries_of, rule)
-        acl = acls.AclHandlers(metadata, self.acl_enabled)
-        self.users = Users(DynamicUsers(lambda: metadata.image))
-        credential = credentials.CredentialHandlers(metadata, self.users, min_iterations=4096)
         topology = Topology(NODE, lambda: metadata.image, self.membership)
-        cluster = cluster_admin.ClusterHandlers(topology, metadata.image.cluster_id, replicas, self.disk)
-        producer = producers.ProducerHandlers(metadata, replicas, None)
-        pages = topic_partitions.TopicPartitionsHandler(topology, lambda: metadata.image, replicas)
-        moves = placement.PlacementHandlers(metadata)
-        voters = self.quorum = quorum.QuorumHandlers(metadata, self.membership)
-        return [
-            Row(ApiKey.DESCRIBE_QUORUM, quorum.DESCRIBE_QUORUM_RULES, voters.describe_quorum),
-            Row(ApiKey.UPDATE_FEATURES, quorum.UPDATE_FEATURES_RULES, voters.update_features),
-            Row(ApiKey.UNREGISTER_BROKER, quorum.UNREGISTER_BROKER_RULES, voters.unregister_broker),
-            Row(ApiKey.CREATE_TOPICS, topics.CREATE_TOPICS_RULES, topic.create_topics),
-            Row(
-                ApiKey.DELETE_TOPICS,
-                topics.DELETE_TOPICS_RULES,
-                topic.delete_topics,
-                failed=topics.delete_topics_failed,
+        self.users = Users(DynamicUsers(lambda: metadata.image))
+        self.quorum = quorum.QuorumHandlers(metadata, self.membership)
+        handlers = {
+            "configs": config,
+            "topics": topics.TopicHandlers(metadata, replicas, config.entries_of, rule),
+            "acls": acls.AclHandlers(metadata, self.acl_enabled),
+            "credentials": credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),
+            "cluster": cluster_admin.ClusterHandlers(
+                topology, metadata.image.cluster_id, replicas, self.disk
             ),
-            Row(ApiKey.DELETE_RECORDS, topics.DELETE_RECORDS_RULES, topic.delete_records),
-            Row(ApiKey.CREATE_PARTITIONS, topics.CREATE_PARTITIONS_RULES, topic.create_partitions),
-            Row(
-                ApiKey.DESCRIBE_CONFIGS,
-                configs.DESCRIBE_CONFIGS_RULES,
-                config.describe_configs,
-                failed=configs.describe_configs_failed,
+            "producers": producers.ProducerHandlers(metadata, replicas, None),
+            "topic_partitions": topic_partitions.TopicPartitionsHandler(
+                topology, lambda: metadata.image, replicas
             ),
-            Row(
-                ApiKey.ALTER_CONFIGS,
-                configs.ALTER_CONFIGS_RULES,
-                config.alter_configs,
-                failed=configs.alter_configs_failed,
-            ),
-            Row(
-                ApiKey.INCREMENTAL_ALTER_CONFIGS,
-                configs.INCREMENTAL_ALTER_CONFIGS_RULES,
-                config.incremental_alter_configs,
-                failed=configs.incremental_alter_configs_failed,
-            ),
-            Row(
-                ApiKey.LIST_CONFIG_RESOURCES,
-                configs.LIST_CONFIG_RESOURCES_RULES,
-                config.list_config_resources,
-            ),
-            Row(ApiKey.DESCRIBE_ACLS, acls.DESCRIBE_ACLS_RULES, acl.describe_acls),
-            Row(ApiKey.CREATE_ACLS, acls.CREATE_ACLS_RULES, acl.create_acls),
-            Row(ApiKey.DELETE_ACLS, acls.DELETE_ACLS_RULES, acl.delete_acls),
-            Row(
-                ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
-                credentials.DESCRIBE_USER_SCRAM_CREDENTIALS_RULES,
-                credential.describe_user_scram_credentials,
-            ),
-            Row(
-                ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
-                credentials.ALTER_USER_SCRAM_CREDENTIALS_RULES,
-                credential.alter_user_scram_credentials,
-            ),
-            Row(
-                ApiKey.ALTER_REPLICA_LOG_DIRS,
-                cluster_admin.ALTER_REPLICA_LOG_DIRS_RULES,
-                cluster.alter_replica_log_dirs,
-            ),
-            Row(ApiKey.DESCRIBE_LOG_DIRS, cluster_admin.DESCRIBE_LOG_DIRS_RULES, cluster.describe_log_dirs),
-            Row(ApiKey.ELECT_LEADERS, placement.ELECT_LEADERS_RULES, moves.elect_leaders),
-            Row(
-                ApiKey.ALTER_PARTITION_REASSIGNMENTS,
-                placement.ALTER_PARTITION_REASSIGNMENTS_RULES,
-                moves.alter_partition_reassignments,
-            ),
-            Row(
-                ApiKey.LIST_PARTITION_REASSIGNMENTS,
-                placement.LIST_PARTITION_REASSIGNMENTS_RULES,
-                moves.list_partition_reassignments,
-            ),
-            Row(
-                ApiKey.DESCRIBE_CLUSTER,
-                cluster_admin.DESCRIBE_CLUSTER_RULES,
-                cluster.describe_cluster,
-                failed=cluster_admin.describe_cluster_failed,
-            ),
-            Row(
-                ApiKey.INIT_PRODUCER_ID,
-                producers.INIT_PRODUCER_ID_RULES,
-                producer.init_producer_id,
-                failed=producers.init_producer_id_failed,
-            ),
-            Row(ApiKey.DESCRIBE_PRODUCERS, producers.DESCRIBE_PRODUCERS_RULES, producer.describe_producers),
-            Row(
-                ApiKey.DESCRIBE_TOPIC_PARTITIONS,
-                topic_partitions.DESCRIBE_TOPIC_PARTITIONS_RULES,
-                pages.describe_topic_partitions,
-                failed=topic_partitions.describe_topic_partitions_failed,
-            ),
-        ]
+            "placement": placement.PlacementHandlers(metadata),
+            "quorum": self.quorum,
+        }
+        self._dispatch[False] = dispatch_to(
+            AclAuthorizer(lambda: metadata.image.acls), ["User:admin"], **handlers
+        )
+        self._dispatch[True] = dispatch_to(DenyAll(), (), **handlers)
+        return self
 
     async def call(
         self, key: ApiKey, version: int, request: Any, user: str = "admin", deny_all: bool = False
     ) -> Any:
         """One request through codec and dispatch; the decoded answer."""
-        dispatch = self._dispatch[deny_all]
-        session = Session(LISTENER, "10.0.0.1", None)
-        session.become(Authenticated(Principal("User", user)), "PLAIN")
-        header = request_header_bytes(RequestHeader(key, version, 3, "test"))
-        frame = memoryview(bytearray(header + write_request(key, version, request)))
-        call = dispatch.accept(session, frame)
-        assert isinstance(call, KafkaRequest)
-        buffers = dispatch.encode(call, await dispatch.perform(call))
-        answer = b"".join(buffers)[4:]
-        correlation, position = parse_response_header(key, version, answer)
-        assert correlation == 3
-        return parse_response(key, version, answer, position)
+        return await answer_of(self._dispatch[deny_all], key, version, request, user, "test")
 
     async def allow(
         self,

@@ -5,46 +5,22 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.api import group_offsets, groups
-from rivven.api.dispatch import Dispatch, KafkaRequest
-from rivven.api.gate import Gate
-from rivven.api.session import ListenerInfo, Session
-from rivven.api.table import Row, Table
 from rivven.api.topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
-from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.protocol.codec import (
-    RequestHeader,
-    parse_response,
-    parse_response_header,
-    request_header_bytes,
-    write_request,
-)
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.chain import AuthorizerChain
-from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from tests.unit.api.calling import answer_of, dispatch_to
 from tests.unit.groups.store import MemoryStore
 
 NODE = 3
-LISTENER = ListenerInfo("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)
 TOPICS = {"t": 2, "u": 1, "hidden": 1}
 SHARDS = 4
-
-
-class Silent:
-    """Counts nothing."""
-
-    def denied(self, api_key: int) -> None: ...
-    def failed(self, api_key: int) -> None: ...
-
-
-async def _no_raw_tokens(_session: Session, _token: bytes) -> list[bytes]:
-    raise AssertionError("SASL is not spoken here")
 
 
 class Coordination:
@@ -61,14 +37,16 @@ class Coordination:
             TOPICS.__contains__,
         )
         self.rules: list[AclBinding] = []
-        authorizer = AclAuthorizer(lambda: (len(self.rules), self.rules))
-        table = Table(self._rows())
-        self._dispatch = Dispatch(
-            table,
-            Gate(AuthorizerChain({"test": authorizer}, ["User:admin"])),
-            SystemClock(),
-            Silent(),
-            _no_raw_tokens,
+        self._dispatch = dispatch_to(
+            AclAuthorizer(lambda: (len(self.rules), self.rules)),
+            ["User:admin"],
+            find_coordinator=groups.FindCoordinatorHandler(Topology(NODE, MetadataImage), None),
+            groups=groups.GroupHandlers(self.coordinator),
+            group_admin=groups.GroupAdminHandlers(self.coordinator),
+            group_offsets=group_offsets.GroupOffsetHandlers(
+                self.coordinator, lambda topic: TOPICS.get(topic, 0)
+            ),
+            topic_name=lambda _: None,
         )
 
     async def start(self) -> Coordination:
@@ -76,54 +54,9 @@ class Coordination:
         await self.coordinator.wait_loaded()
         return self
 
-    def _rows(self) -> list[Row]:
-        find = groups.FindCoordinatorHandler(Topology(NODE, MetadataImage), None)
-        member = groups.GroupHandlers(self.coordinator)
-        admin = groups.GroupAdminHandlers(self.coordinator)
-        offsets = group_offsets.GroupOffsetHandlers(self.coordinator, lambda topic: TOPICS.get(topic, 0))
-        return [
-            Row(
-                ApiKey.FIND_COORDINATOR,
-                groups.FIND_COORDINATOR_RULES,
-                find.find_coordinator,
-                failed=groups.find_coordinator_failed,
-            ),
-            Row(ApiKey.JOIN_GROUP, groups.JOIN_GROUP_RULES, member.join_group),
-            Row(ApiKey.SYNC_GROUP, groups.SYNC_GROUP_RULES, member.sync_group),
-            Row(ApiKey.HEARTBEAT, groups.HEARTBEAT_RULES, member.heartbeat),
-            Row(ApiKey.LEAVE_GROUP, groups.LEAVE_GROUP_RULES, member.leave_group),
-            Row(ApiKey.DESCRIBE_GROUPS, groups.DESCRIBE_GROUPS_RULES, admin.describe_groups),
-            Row(
-                ApiKey.LIST_GROUPS,
-                groups.LIST_GROUPS_RULES,
-                admin.list_groups,
-                failed=groups.list_groups_failed,
-            ),
-            Row(ApiKey.DELETE_GROUPS, groups.DELETE_GROUPS_RULES, admin.delete_groups),
-            Row(ApiKey.OFFSET_COMMIT, group_offsets.OFFSET_COMMIT_RULES, offsets.offset_commit),
-            Row(
-                ApiKey.OFFSET_FETCH,
-                group_offsets.OFFSET_FETCH_RULES,
-                offsets.offset_fetch,
-                failed=group_offsets.offset_fetch_failed,
-            ),
-            Row(ApiKey.OFFSET_DELETE, group_offsets.OFFSET_DELETE_RULES, offsets.offset_delete),
-        ]
-
     async def call(self, version: int, request: Any, user: str = "admin") -> Any:
         """One request through codec and dispatch; the decoded answer."""
-        key = ApiKey(request.__api_key__)
-        session = Session(LISTENER, "10.0.0.1", None)
-        session.become(Authenticated(Principal("User", user)), "PLAIN")
-        header = request_header_bytes(RequestHeader(key, version, 3, "app"))
-        frame = memoryview(bytearray(header + write_request(key, version, request)))
-        call = self._dispatch.accept(session, frame)
-        assert isinstance(call, KafkaRequest)
-        buffers = self._dispatch.encode(call, await self._dispatch.perform(call))
-        answer = b"".join(buffers)[4:]
-        correlation, position = parse_response_header(key, version, answer)
-        assert correlation == 3
-        return parse_response(key, version, answer, position)
+        return await answer_of(self._dispatch, ApiKey(request.__api_key__), version, request, user, "app")
 
     def allow(self, user: str, operation: Operation, resource_type: ResourceType, name: str) -> None:
         """Add an ALLOW rule."""

@@ -1,6 +1,5 @@
 """Every API that is offered has a row that states its rule, and nothing else is offered."""
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,18 +9,7 @@ from rivven.api.catalogue import build_table
 from rivven.api.rules import Filter, Open, Require, Self_, Split
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.messages import REQUESTS, RESPONSES
-
-
-class Handlers:
-    """Stands for any handler object: rows only refer to methods, by name."""
-
-    def __getattr__(self, name: str) -> Any:
-        return SimpleNamespace() if name.startswith("__") else Method()
-
-
-class Method(Handlers):
-    async def __call__(self, context: Any, request: Any) -> Any:
-        raise AssertionError("no request is made here")
+from tests.unit.api.calling import Handlers
 
 
 @pytest.fixture

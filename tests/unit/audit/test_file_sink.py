@@ -12,7 +12,8 @@ from rivven.audit.file_sink import FileRules
 from rivven.audit.sinks import RETRY_SECONDS, AuditUnavailable
 from rivven.audit.verify import Verifier, chain_files
 from rivven.testing.files import CrashFiles, Fault
-from tests.unit.audit.world import LOG, HandClock, World, assert_chained, file_world
+from tests.unit.audit.world import LOG, World, assert_chained, file_world
+from tests.unit.clock import ManualClock
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 PUBLIC = KEY.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -58,7 +59,7 @@ async def test_a_restart_knows_how_old_the_file_is() -> None:
     world = await file_world(rules=FileRules(age_ms_max=DAY))
     await write(world)
     later = await file_world(
-        world.files, rules=FileRules(age_ms_max=DAY), clock=HandClock(world.clock.ms + 2 * DAY)
+        world.files, rules=FileRules(age_ms_max=DAY), clock=ManualClock(world.clock.ms + 2 * DAY)
     )
     await write(later)
     assert len(world.files.list("/data/audit")) == 2

@@ -10,7 +10,7 @@ from rivven.audit.sinks import SinkFailed
 from rivven.audit.topic_sink import BATCH_BYTES_MAX, TopicDelivery
 from rivven.errors import RivvenError, StorageFailed
 from rivven.records.batch import iterate_batches, read_records
-from tests.unit.audit.world import HandClock
+from tests.unit.clock import ManualClock
 
 
 class Store:
@@ -39,7 +39,7 @@ def lines(count: int, start: int = 0, reason: str = "") -> list[Line]:
 
 
 def delivery() -> tuple[TopicDelivery, list]:
-    made, heard = TopicDelivery(HandClock()), []
+    made, heard = TopicDelivery(ManualClock(1_770_000_000_000)), []
     made.open(heard.append)
     heard.clear()
     return made, heard

@@ -14,7 +14,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import OpenDone, Opened, QueueLimits, SinkQueue, WriteDone
 from rivven.audit.trail import AuditTrail, TrailSettings
 from rivven.log.threads import LoopThreads
-from tests.unit.audit.world import HandClock
+from tests.unit.clock import ManualClock
 
 STOP = AuditEvent("lifecycle", "stop", "broker")
 
@@ -53,7 +53,7 @@ async def test_outputs_that_hang_are_waited_for_together(
         SinkQueue(f"o{number}", output, threads, required=False, limits=QueueLimits())
         for number, output in enumerate(outputs)
     ]
-    trail = AuditTrail(queues, HandClock(), threads, TrailSettings())
+    trail = AuditTrail(queues, ManualClock(1_770_000_000_000), threads, TrailSettings())
     await trail.start()
     with caplog.at_level(logging.ERROR, "rivven.audit"):
         await asyncio.wait_for(trail.close(STOP), 20)  # one after the other would wait for ever

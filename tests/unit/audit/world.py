@@ -18,23 +18,13 @@ from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
 from rivven.types import Operation, Principal, ResourceType
+from tests.unit.clock import ManualClock
 
 LOG = "/data/audit/audit.log"
 ALICE = Subject(Principal("User", "alice"), "10.0.0.1", "main", mechanism="PLAIN", tls=True)
 ALLOW = Decision.allow("rule 7", engine="acl", rule="7")
 DENY = Decision.deny("no rule", engine="acl", rule="")
 WRITE = Action(Operation.WRITE, ResourceType.TOPIC, "orders")
-
-
-class HandClock:
-    def __init__(self, now_ms: int = 1_770_000_000_000) -> None:
-        self.ms = now_ms
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 class MemorySink:
@@ -70,7 +60,7 @@ class MemorySink:
 
 @dataclass
 class World:
-    clock: HandClock
+    clock: ManualClock
     threads: StepThreads
     files: CrashFiles
     trail: AuditTrail
@@ -105,7 +95,7 @@ async def file_world(
     rules: FileRules | None = None,
     settings: TrailSettings | None = None,
     extra: Sequence[tuple[MemorySink, bool]] = (),
-    clock: HandClock | None = None,
+    clock: ManualClock | None = None,
     start: bool = True,
 ) -> World:
     """A started trail with the file sink (required) and others."""
@@ -113,7 +103,7 @@ async def file_world(
         files = CrashFiles()
         files.make_directory("/data")
         files.sync_directory("/")
-    clock, threads = clock or HandClock(), StepThreads()
+    clock, threads = clock or ManualClock(1_770_000_000_000), StepThreads()
     sink = FileSink(files, LOG, clock, rules or FileRules())
     limits = QueueLimits(lines_max=100)
     queues = [
@@ -140,7 +130,7 @@ async def memory_world(
     *sinks: tuple[MemorySink, bool], settings: TrailSettings | None = None, lines_max: int = 100
 ) -> World:
     """A started trail over sinks in memory only: (sink, required)."""
-    clock, threads = HandClock(), StepThreads()
+    clock, threads = ManualClock(1_770_000_000_000), StepThreads()
     queues = [
         SinkQueue(
             f"memory{i}",

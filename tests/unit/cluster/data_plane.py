@@ -19,22 +19,10 @@ from rivven.log.directory import LogDirectory
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
+from tests.unit.clock import ManualClock
 
 T = TypeVar("T")
 NOW_MS = 1_800_000_000_000
-
-
-class StillClock:
-    """Time stands unless a test moves it."""
-
-    def __init__(self) -> None:
-        self.ms = NOW_MS
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 @dataclass(frozen=True)
@@ -66,7 +54,7 @@ class DataPlane:
     def __init__(self, keys: TopicKeys | None = None) -> None:
         self.files = CrashFiles()
         self.threads = StepThreads()
-        self.clock = StillClock()
+        self.clock = ManualClock(NOW_MS)
         self.directory = LogDirectory.open("/data", self.files, self.threads, self.clock, node_id=1)
         self.replicas = Replicas(self.directory, topic_defaults({}), keys)
         self.image = Image({})

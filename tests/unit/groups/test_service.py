@@ -30,23 +30,11 @@ from rivven.log.reading import ReadResult
 from rivven.shards import service as shards
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
 from rivven.shards.sharding import shard_of
+from tests.unit.clock import ManualClock
 from tests.unit.groups.store import MemoryStore
 
 SHARDS = 4
 SETTINGS = GroupSettings(initial_delay_ms=0, session_min_ms=1, retention_ms=0)
-
-
-class SlowClock:
-    """Wall time as a test sets it."""
-
-    def __init__(self) -> None:
-        self.ms = 1_000_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 class Node:
@@ -56,7 +44,7 @@ class Node:
         self.tasks = Tasks()
         self.stores = [MemoryStore() for _ in range(SHARDS)]
         self.topics = {"t", "u"}
-        self.clock = SlowClock()
+        self.clock = ManualClock()
 
     async def start(self, settings: GroupSettings = SETTINGS) -> GroupCoordinator:
         coordinator = GroupCoordinator(

@@ -18,7 +18,7 @@ from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.identity.verification import NO_ROOM_TEXT, THREADS, PasswordVerifications
 from rivven.testing.canary import leaks
 from rivven.types import Principal
-from tests.unit.cluster.data_plane import StillClock
+from tests.unit.clock import ManualClock
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
 
@@ -55,7 +55,7 @@ class Directory:
         return self.gate if name in self.names else None
 
 
-class Clock(StillClock):
+class Clock(ManualClock):
     """A clock the test moves."""
 
     seconds = 1000.0

@@ -18,8 +18,9 @@ from rivven.log.sealing import SegmentHeader, frame_intact, open_frame, parse_se
 from rivven.log.threads import Job, LoopThreads, Threads
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import KeyContext, KeyProviderError, ProviderUnavailable
+from tests.unit.clock import ManualClock
 from tests.unit.keys.scripted_provider import ScriptedProvider
-from tests.unit.log.harness import ManualClock, batch_of
+from tests.unit.log.harness import NOW, batch_of
 
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")
 PATH = f"/data-keys/topics/{TOPIC}.keys"
@@ -53,7 +54,7 @@ class World:
         self.files = CrashFiles()
         self.files.make_directory("/data")
         self.provider = ScriptedProvider()
-        self.clock = ManualClock()
+        self.clock = ManualClock(NOW)
         self.pauses: list[float] = []
         self.resume = asyncio.Semaphore(0)
         self.made: list[bytes] = []

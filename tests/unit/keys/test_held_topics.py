@@ -18,12 +18,6 @@ from rivven.testing.files import PowerCut
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable, WrappedKey
 from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, opens, sealed, until
 
-
-@pytest.fixture
-async def world() -> World:
-    return World()
-
-
 # -- a provider that fails -----------------------------------------------------------------------------------
 
 

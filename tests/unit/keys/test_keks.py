@@ -15,11 +15,6 @@ from tests.unit.keys.key_world import TOPIC, World
 
 
 @pytest.fixture
-async def world() -> World:
-    return World()
-
-
-@pytest.fixture
 async def keks(world: World) -> AsyncIterator[Keks]:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: "", uuid4(): ""})

@@ -20,11 +20,6 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-@pytest.fixture
-async def site() -> Site:
-    return Site()
-
-
 async def test_a_key_that_is_too_old_is_replaced_once(site: Site) -> None:
     site.days = 90
     async with site.process() as operations:

@@ -16,11 +16,6 @@ from rivven_keys.provider import KeyProviderError
 from tests.unit.keys.key_site import LOGS, ORDERS, Site
 
 
-@pytest.fixture
-async def site() -> Site:
-    return Site()
-
-
 class TestTheRest:
     """Counting, re-encryption, signing keys."""
 

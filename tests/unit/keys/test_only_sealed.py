@@ -23,11 +23,6 @@ from rivven_keys.provider import KeyProviderError
 from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, until
 
 
-@pytest.fixture
-async def world() -> World:
-    return World()
-
-
 def stored_mark(world: World) -> bool:
     found = world.store.read_topic(TOPIC)
     assert found is not None

@@ -16,7 +16,8 @@ from rivven.keys.secret_rotation import SecretRotation
 from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets
 from rivven.protocol.scram import ScramMechanism
 from rivven.testing.files import CrashFiles, PowerCut
-from tests.unit.log.harness import ManualClock
+from tests.unit.clock import ManualClock
+from tests.unit.log.harness import NOW
 
 
 class World:
@@ -37,7 +38,7 @@ class World:
         self.keys = TokenHashKeys(load(TOKEN_HASH))
         self.decoys = Decoys(load(SCRAM_DECOY))
         self.rotation = SecretRotation(
-            self.secrets, self.decoys, self.keys, lambda: self.tokens, ManualClock(), self.entropy
+            self.secrets, self.decoys, self.keys, lambda: self.tokens, ManualClock(NOW), self.entropy
         )
 
     def token(self, state: str = "active") -> str:

@@ -12,12 +12,6 @@ from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyRefused
 from tests.unit.keys.key_world import PATH, TOPIC, World, opens, sealed
 
-
-@pytest.fixture
-async def world() -> World:
-    return World()
-
-
 # -- one topic -----------------------------------------------------------------------------------------------
 
 

@@ -17,11 +17,6 @@ from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailab
 from tests.unit.keys.key_site import LOGS, ORDERS, Site, states
 
 
-@pytest.fixture
-async def site() -> Site:
-    return Site()
-
-
 async def ended(operations: KeyOperations) -> None:
     async with asyncio.timeout(10):
         while operations.running is not None:  # noqa: ASYNC110 - the end of an erasure is a state

@@ -22,6 +22,7 @@ from rivven.log.writer import Appended
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
+from tests.unit.clock import ManualClock
 
 T = TypeVar("T")
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")
@@ -29,17 +30,6 @@ ROOT = "/data"
 DIRECTORY = f"{ROOT}/partitions/{TOPIC}-0"
 NOW = 1_700_000_000_000
 LIMITS = LogLimits(producers_per_partition=100)
-
-
-class ManualClock:
-    def __init__(self) -> None:
-        self.ms = NOW
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 def batch_of(
@@ -123,7 +113,7 @@ class Broker:
     ) -> None:
         self.files = CrashFiles() if files is None else files
         self.config = TopicConfig() if config is None else config
-        self.clock = ManualClock() if clock is None else clock
+        self.clock = ManualClock(NOW) if clock is None else clock
         self.threads = StepThreads()
         self.directory = LogDirectory.open(
             ROOT,

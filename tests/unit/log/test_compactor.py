@@ -26,22 +26,10 @@ from rivven.log.worker_jobs import WorkerLost, find_job
 from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.clock import ManualClock
 
 ENCRYPTED = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20, encryption_enabled=True)
 CONFIG = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20)
-
-
-class Time:
-    """A clock that stands still until told."""
-
-    def __init__(self) -> None:
-        self.ms = 1_000_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
 
 
 class InlineWorkers:
@@ -129,7 +117,7 @@ class SegmentsOnDisk:
 def compactor(
     *logs: SegmentsOnDisk,
     workers: Workers,
-    clock: Time | None = None,
+    clock: ManualClock | None = None,
     keys: StaticSegmentKeys | None = None,
     claims: set[PartitionKey] | None = None,
 ) -> Compactor:
@@ -139,7 +127,7 @@ def compactor(
         files=OsFiles(),
         keys=keys,
         claims=set() if claims is None else claims,
-        clock=clock or Time(),
+        clock=clock or ManualClock(),
         dedupe_buffer_bytes=1 << 20,
         backoff_ms=1,
     )
@@ -201,7 +189,7 @@ async def test_damage_makes_a_partition_uncleanable_and_others_go_on(tmp_path: P
     "error", [WorkerLost("gone"), OSError(28, "No space left on device"), StorageFailed("x")]
 )
 async def test_other_failures_are_tried_again_after_a_pause(tmp_path: Path, error: Exception) -> None:
-    log, workers, clock = SegmentsOnDisk(tmp_path, 1), InlineWorkers(), Time()
+    log, workers, clock = SegmentsOnDisk(tmp_path, 1), InlineWorkers(), ManualClock()
     log.write(b"a", b"a")
     task = compactor(log, workers=workers, clock=clock)
     workers.fail_with = error
@@ -331,7 +319,7 @@ async def test_encrypted_segments_stay_below_what_positions_reach(
 
 
 async def test_without_keys_an_encrypted_partition_waits_and_is_not_written_in_plain(tmp_path: Path) -> None:
-    keys, clock = StaticSegmentKeys(), Time()
+    keys, clock = StaticSegmentKeys(), ManualClock()
     sealed, plain = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2, ENCRYPTED)
     sealed.write_sealed(keys, b"a")
     sealed.write_sealed(keys, b"a")

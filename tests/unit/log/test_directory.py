@@ -26,14 +26,15 @@ from rivven.log.threads import LoopThreads
 from rivven.log.verify import verify
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.threads import StepThreads
-from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, Broker, ManualClock, batch_of, broker
+from tests.unit.clock import ManualClock
+from tests.unit.log.harness import DIRECTORY, LIMITS, NOW, ROOT, TOPIC, Broker, batch_of, broker
 
 OTHER = UUID("99999999-2222-4333-8444-555555555555")
 
 
 def _open(files: CrashFiles, **kwargs: object) -> LogDirectory:
     arguments = {"node_id": 1, **kwargs}
-    return LogDirectory.open(ROOT, files, StepThreads(), ManualClock(), **arguments)  # type: ignore[arg-type]
+    return LogDirectory.open(ROOT, files, StepThreads(), ManualClock(NOW), **arguments)  # type: ignore[arg-type]
 
 
 def test_the_first_start_writes_an_identity_and_later_ones_keep_it() -> None:
@@ -374,5 +375,5 @@ async def test_a_stop_before_the_recovery_is_not_clean() -> None:
             return b.log.log_end_offset, b.directory.was_clean
 
     await asyncio.to_thread(crash_with_a_record)
-    await LogDirectory.open(ROOT, files, threads, ManualClock(), node_id=1).close()
+    await LogDirectory.open(ROOT, files, threads, ManualClock(NOW), node_id=1).close()
     assert await asyncio.to_thread(start) == (2, False)

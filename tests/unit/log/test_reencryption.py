@@ -22,6 +22,7 @@ from rivven.log.reencryption_jobs import copy_part
 from rivven.log.rewriting import Source, Target
 from rivven.log.worker_jobs import WorkerLost
 from rivven.testing.files import CrashFiles, Fault
+from tests.unit.clock import ManualClock
 from tests.unit.log.harness import DIRECTORY, TOPIC, Broker, batch_of, broker
 from tests.unit.log.reencryption_keys import ReencryptionTestKeys as Keys
 
@@ -434,7 +435,7 @@ async def test_the_task_begins_when_it_is_asked() -> None:
         keys=keys,
         claims=set(),
         workers=Copying(CrashFiles()),
-        clock=_NoClock(),
+        clock=ManualClock(0),
         bytes_per_second=1,
     )
     rounds: asyncio.Queue[None] = asyncio.Queue()
@@ -451,11 +452,3 @@ async def test_the_task_begins_when_it_is_asked() -> None:
     await asyncio.wait_for(rounds.get(), ROUND_SECONDS / 2)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
-
-
-class _NoClock:
-    def now_ms(self) -> int:
-        return 0
-
-    def monotonic(self) -> float:
-        return 0.0

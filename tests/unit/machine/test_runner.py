@@ -15,17 +15,7 @@ from rivven.machine.journal import JournalCorrupt, JournalFailed
 from rivven.machine.runner import Runner
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, Wake
 from rivven.testing.journal import MemoryJournal
-
-
-class ManualClock:
-    def __init__(self) -> None:
-        self.ms = 1_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic(self) -> float:
-        return self.ms / 1000
+from tests.unit.clock import ManualClock
 
 
 class Register:
@@ -105,7 +95,7 @@ async def tasks() -> AsyncIterator[Tasks]:
 
 
 async def started(journal: MemoryJournal, tasks: Tasks, clock: ManualClock | None = None) -> Runner[Register]:
-    runner = Runner(Register, journal, clock or ManualClock(), tasks)
+    runner = Runner(Register, journal, clock or ManualClock(1_000), tasks)
     await runner.start()
     return runner
 
@@ -260,7 +250,7 @@ async def test_a_record_the_machine_cannot_read_stops_the_start_and_says_which(t
 
 
 async def test_the_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
-    clock = ManualClock()
+    clock = ManualClock(1_000)
     runner = await started(MemoryJournal(), tasks, clock)
     assert runner._speculative.woken == 1  # once after start
     await runner.submit(("alarm", clock.ms + 5))
@@ -273,7 +263,7 @@ async def test_the_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
 
 
 async def test_an_early_wake_is_harmless_and_keeps_the_deadline(tasks: Tasks) -> None:
-    clock = ManualClock()
+    clock = ManualClock(1_000)
     runner = await started(MemoryJournal(), tasks, clock)
     await runner.submit(("alarm", clock.ms + 60_000))
     runner.wake()

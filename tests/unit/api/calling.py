@@ -1,0 +1,50 @@
+"""Requests through the real codec, dispatch and catalogue of APIs, to the handlers that a test has made."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from rivven.api.catalogue import build_table
+from rivven.api.dispatch import Dispatch, KafkaRequest
+from rivven.api.gate import Gate
+from rivven.api.session import ListenerInfo, Session
+from rivven.clock import SystemClock
+from rivven.identity.authenticator import Authenticated
+from rivven.protocol import codec
+from rivven.rights.chain import AuthorizerChain
+from rivven.types import Principal
+
+LISTENER = ListenerInfo("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)
+
+
+class Handlers:
+    """Stands for any handler object: rows only refer to methods, by name."""
+
+    def __getattr__(self, name: str) -> Any:
+        return SimpleNamespace() if name.startswith("__") else Method()
+
+
+class Method(Handlers):
+    async def __call__(self, context: Any, request: Any) -> Any:
+        raise AssertionError("no request is made here")
+
+
+def dispatch_to(engine, super_users, **handlers):
+    every = Handlers()
+    vars(every).update(handlers)
+    silent = SimpleNamespace(denied=lambda _: None, failed=lambda _: None)
+    gate = Gate(AuthorizerChain({"test": engine}, super_users))
+    return Dispatch(build_table(every), gate, SystemClock(), silent, Method())
+
+
+async def answer_of(dispatch, key, version, request, user, client_id):
+    session = Session(LISTENER, "10.0.0.1", None)
+    session.become(Authenticated(Principal("User", user)), "PLAIN")
+    header = codec.request_header_bytes(codec.RequestHeader(key, version, 3, client_id))
+    call = dispatch.accept(
+        session, memoryview(bytearray(header + codec.write_request(key, version, request)))
+    )
+    assert isinstance(call, KafkaRequest)
+    answer = b"".join(dispatch.encode(call, await dispatch.perform(call)))[4:]
+    correlation, position = codec.parse_response_header(key, version, answer)
+    assert correlation == 3
+    return codec.parse_response(key, version, answer, position)
