@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from rivven.app import host_checks
 from rivven.app.host_checks import clock_problem, memory_limit
+from rivven.clock import SystemClock
+from rivven.config.load import validate
 
 
 @pytest.mark.parametrize(
@@ -32,3 +35,13 @@ def test_a_clock_is_doubted_when_it_is_unset_or_went_back(tmp_path):
     assert clock_problem(tmp_path / "new", changed) is None
     assert "3600 s behind" in clock_problem(tmp_path, changed - 3600)
     assert "before 2025" in clock_problem(tmp_path / "new", 12)
+
+
+@pytest.mark.parametrize(("processes", "warns"), [(1, False), (2, True)])
+def test_the_memory_of_all_processes_must_fit_the_limit(tmp_path, monkeypatch, caplog, processes, warns):
+    listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
+    config = validate({"data_dir": str(tmp_path), "listeners": [listener], "insecure": True}, "test")
+    budgets = config.limits.request_memory_bytes + config.limits.response_memory_bytes
+    monkeypatch.setattr(host_checks, "memory_limit", lambda: host_checks.OWN_MEMORY_BYTES + budgets)
+    host_checks.warn_about_host(config, 1 << 20, SystemClock(), processes)
+    assert ("memory" in caplog.text) is warns
