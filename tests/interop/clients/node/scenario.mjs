@@ -36,7 +36,7 @@ export async function main(scenarios) {
   const { connection, arguments: given } = await orders()
   try {
     print((await scenarios[process.argv[2]](connection, given)) ?? {})
-    process.exit(0)
+    process.stdout.write('', () => process.exit(0)) // A long result may still wait for the pipe.
   } catch (error) {
     console.error(error?.stack ?? error, error?.errors ?? '')
     process.exit(1)
