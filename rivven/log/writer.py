@@ -487,7 +487,7 @@ class LogWriter:
         seal = self._new_seal(segment)
         if seal is None and not self._context.may_begin_plain(store.topic_id):
             self._context.log_error(
-                f"{store!r}: no plain segment is begun, as the topic is marked as only sealed"
+                f"{store!r}: no plain segment is begun, as the topic is only sealed or is checked for that"
             )
             raise StorageFailed("the key store does not say yet that the topic may have plain segments")
         try:
