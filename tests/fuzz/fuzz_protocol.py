@@ -29,6 +29,11 @@ SCRATCH_BYTES = 64
 _FIRST = scram.client_first("user", "nonce")
 
 
+def same(first: object, second: object) -> bool:
+    """A quota may arrive as NaN, which does not equal itself."""
+    return first == second or repr(first) == repr(second)
+
+
 def frame(data: bytes) -> None:
     """A whole request frame: header, then the body it names."""
     header, pos = codec.parse_request_header(data)
@@ -36,7 +41,7 @@ def frame(data: bytes) -> None:
         return
     request = codec.parse_request(header.api_key, header.api_version, data, pos)
     again = codec.write_request(header.api_key, header.api_version, request)
-    assert codec.parse_request(header.api_key, header.api_version, again) == request
+    assert same(codec.parse_request(header.api_key, header.api_version, again), request)
 
 
 def response(data: bytes) -> None:
@@ -47,7 +52,7 @@ def response(data: bytes) -> None:
     _, pos = codec.parse_response_header(key, version, data[2:])
     answer = codec.parse_response(key, version, data[2:], pos)
     again = codec.write_response(key, version, answer)
-    assert codec.parse_response(key, version, again) == answer
+    assert same(codec.parse_response(key, version, again), answer)
 
 
 def stored(data: bytes) -> None:
