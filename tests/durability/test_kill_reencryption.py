@@ -104,14 +104,11 @@ def test_the_rest_is_done_and_nothing_is_plain(rewritten: Rewritten) -> None:
     assert rewritten.interrupted, "no kill met a re-encryption at work"
     site.broker.change(**encrypted(site.broker.directory.parent, reencrypt_bytes_per_second=FAST))
     site.broker.restart()
-    deadline, percent = time.monotonic() + SETTLE_SECONDS_MAX, 0
-    while (one := rewritten.keys.topic(site.topic))["reencrypting"]:
-        if (
-            one["newest_percent"] > percent
-        ):  # A long series leaves hundreds of megabytes, so only a stall fails.
-            deadline, percent = time.monotonic() + SETTLE_SECONDS_MAX, one["newest_percent"]
+    deadline = time.monotonic() + SETTLE_SECONDS_MAX
+    while rewritten.keys.topic(site.topic)["reencrypting"]:
         assert time.monotonic() < deadline, rewritten.keys("list", "--topics")
         time.sleep(0.1)
+    one = rewritten.keys.topic(site.topic)
     assert (one["plain_segments"], one["newest_percent"], one["topic_keys"]) == (0, 100, 1)
     assert not one["may_hold_plain"], "from now on a plain one is a forged one"
     assert rewritten.key_ids() == {bytes.fromhex(one["topic_key"])}
