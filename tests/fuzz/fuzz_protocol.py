@@ -16,11 +16,14 @@ from typing import Any
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+import math
+
 from rivven.protocol import codec, scram
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.connection import Connection
 from rivven.protocol.exceptions import ProtocolError
+from rivven.protocol.schema import Struct
 from rivven.protocol.source import Source
 
 SCRATCH_BYTES = 64
@@ -30,8 +33,14 @@ _FIRST = scram.client_first("user", "nonce")
 
 
 def same(first: object, second: object) -> bool:
-    """A quota may arrive as NaN, which does not equal itself."""
-    return first == second or repr(first) == repr(second)
+    """Equality, except that NaN equals NaN, because a quota may arrive as that."""
+    if first == second:
+        return True
+    if isinstance(first, Struct) and type(first) is type(second):
+        return all(same(getattr(first, each.name), getattr(second, each.name)) for each in first.__fields__)
+    if isinstance(first, list) and isinstance(second, list):
+        return len(first) == len(second) and all(map(same, first, second))
+    return all(isinstance(each, float) and math.isnan(each) for each in (first, second))
 
 
 def frame(data: bytes) -> None:

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.fuzz.fuzz_protocol import exercise, seeds
+from rivven.protocol import messages as m
+from tests.fuzz.fuzz_protocol import exercise, same, seeds
 
 TARGET = Path(__file__).with_name("fuzz_protocol.py")
 
@@ -24,6 +25,16 @@ FUZZ_RUNS = -1 if NIGHTLY_SECONDS else 20_000  # -1: until the time is up
 def test_every_seed_is_clean() -> None:
     for seed in seeds():
         exercise(seed)
+
+
+def test_only_nan_is_excused_in_a_round_trip() -> None:
+    def quota(value):
+        request = m.AlterClientQuotasRequest
+        return request(entries=[request.EntryData(ops=[request.OpData(value=float(value))])])
+
+    assert same(quota("nan"), quota("nan"))
+    assert not same(quota("nan"), quota(1))
+    assert not same(m.SaslAuthenticateRequest(auth_bytes=b"a"), m.SaslAuthenticateRequest(auth_bytes=b"b"))
 
 
 def test_neighbours_of_the_seeds_are_clean() -> None:
