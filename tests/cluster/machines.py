@@ -10,13 +10,14 @@ import re
 import shlex
 import shutil
 import signal
-import time
+from functools import partial
 from pathlib import Path
 
 import yaml
 
 from tests.conformance.web import Web
 from tests.dev.runbook import Operator, blocks
+from tests.shipped import waiting
 from tests.shipped.broker import FAST_SETTINGS
 from tests.shipped.command import RIVVEN, execute, spawn
 from tests.shipped.connection import Account, Connection
@@ -33,12 +34,7 @@ def section(heading):
     return [text for _, text in blocks(PAGE, heading)]
 
 
-def until(condition):
-    deadline = time.monotonic() + 90
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "waited in vain"
-        time.sleep(0.1)
-    return result
+until = partial(waiting.until, seconds=90)
 
 
 class Site:

@@ -6,7 +6,6 @@ import pytest
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from tests.conformance.process import metric
 from tests.interop.logs import assert_logs
 from tests.shipped.cluster import ShippedCluster
 
@@ -50,7 +49,7 @@ def test_a_damaged_copy_is_made_anew(cluster):
     wait_for(cluster, topic, [b"first", b"second"])
     assert_logs(cluster[3], f"{topic}-0 is copied anew")
     cluster.until(lambda: list(segment.parents[1].glob(f"{name}*")) == [segment.parent])
-    assert metric(cluster[3], "rivven_replica_renewals_total") == 1
+    assert cluster[3].metric("rivven_replica_renewals_total") == 1
 
 
 def test_a_follower_behind_the_log_start_begins_there(cluster):
@@ -100,7 +99,7 @@ def test_an_unclean_election_loses_records_and_says_so(cluster):
     assert produce(cluster, topic, b"new") == 1
     cluster.start(2)
     cluster.until(lambda: values_at(cluster, 2, topic) == [b"kept", b"new"])
-    assert metric(cluster[2], "rivven_unclean_lost_records_total") == 2
+    assert cluster[2].metric("rivven_unclean_lost_records_total") == 2
     assert_logs(cluster[2], f"{topic}-0: 2 records are lost by an unclean election")
 
 
@@ -112,4 +111,4 @@ def test_records_stay_readable_after_a_restart_of_all_while_a_synced_copy_is_awa
     cluster[1].kill()
     cluster.start(1, 2)
     cluster.until(lambda: values_at(cluster, 2, topic) == [b"readable"])
-    cluster.until(lambda: metric(cluster[2], "rivven_partitions_below_minimum") >= 1)
+    cluster.until(lambda: cluster[2].metric("rivven_partitions_below_minimum") >= 1)

@@ -58,11 +58,8 @@ def _running(
     """It must survive every test, log no traceback and end cleanly."""
     directory = tmp_path_factory.mktemp("broker")
     made = ShippedBroker(directory, settings=settings, protocols=("sasl_ssl", PLAIN), extra=extra)
-    with made:
+    with made.unharmed():
         yield made
-        assert made.running, f"the broker died: {made.tail()}"
-        assert made.stop() == 0, made.tail()
-    assert "Traceback" not in made.log.read_text(errors="replace"), made.tail()
 
 
 @pytest.fixture(scope="module")

@@ -2,7 +2,8 @@
 
 from rivven.protocol import messages as m
 from tests.conformance.client import fresh
-from tests.conformance.transactional import settled, until, worst
+from tests.conformance.transactional import settled, worst
+from tests.shipped.waiting import until
 
 Beat = m.ConsumerGroupHeartbeatRequest
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
-import urllib.request
 from pathlib import Path
 
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 LOG_SECONDS_MAX = 15.0
 
@@ -34,18 +33,4 @@ class LogTail:
 
     def wait_for(self, text: str) -> str:
         """The first line that holds `text`; fails when it does not come."""
-        deadline = time.monotonic() + LOG_SECONDS_MAX
-        while True:
-            for line in self.lines():
-                if text in line:
-                    return line
-            assert time.monotonic() < deadline, f"{text!r} is not in {self.lines()}"
-            time.sleep(0.01)
-
-
-def metric(broker: ShippedBroker, name: str) -> float:
-    """The value of a metric without labels."""
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        page = answer.read().decode()
-    return float(next(line.split()[1] for line in page.splitlines() if line.split()[0] == name))
+        return until(lambda: self.lines(text), LOG_SECONDS_MAX, self.lines)[0]

@@ -6,7 +6,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from tests.conformance.answers import CallCase, Names, no_errors
 from tests.conformance.client import fresh, read_all
-from tests.conformance.transactional import settled, until, worst
+from tests.conformance.transactional import settled, worst
+from tests.shipped.waiting import until
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 

@@ -3,7 +3,8 @@
 from rivven.protocol import messages as m
 from tests.conformance.client import fresh
 from tests.conformance.member import Member
-from tests.conformance.transactional import settled, until, worst
+from tests.conformance.transactional import settled, worst
+from tests.shipped.waiting import until
 
 Beat = m.StreamsGroupHeartbeatRequest
 NO_TASKS = {"active_tasks": [], "standby_tasks": [], "warmup_tasks": []}

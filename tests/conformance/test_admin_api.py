@@ -61,11 +61,8 @@ def broker(
     admin = dict(extra["admin"])  # type: ignore[call-overload]
     admin["tls"] |= {"cert_path": str(made.pki.certificate), "key_path": str(made.pki.key)}
     made.change(**(extra | {"admin": admin}))
-    with made:
+    with made.unharmed():
         yield made
-        assert made.running, f"the broker died: {made.tail()}"
-        assert made.stop() == 0, made.tail()
-    assert "Traceback" not in made.log.read_text(errors="replace"), made.tail()
 
 
 @pytest.fixture
@@ -162,10 +159,7 @@ def test_probes_need_nothing_and_tell_nothing(web: Web) -> None:
 
 
 def test_metrics_are_those_of_the_loopback_listener(web: Web, broker: ShippedBroker) -> None:
-    connection = http.client.HTTPConnection(*broker.metrics_address(), timeout=10)
-    connection.request("GET", "/metrics")
-    loopback = connection.getresponse().read().decode()
-    connection.close()
+    loopback = broker.metrics()
     answer = web.get("/metrics")
     assert answer.headers["content-type"].startswith("text/plain")
     names = [

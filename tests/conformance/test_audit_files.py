@@ -9,7 +9,6 @@ import re
 import subprocess
 import threading
 import time
-import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -291,8 +290,5 @@ def test_when_a_required_output_falls_behind_the_policy_holds(own_directory: Pat
 
 
 def metrics_of(broker: ShippedBroker) -> dict[str, float]:
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        text: str = answer.read().decode()
-    found = re.findall(r"^(\w+(?:\{[^}]*\})?) (\S+)$", text, re.MULTILINE)
+    found = re.findall(r"^(\w+(?:\{[^}]*\})?) (\S+)$", broker.metrics(), re.MULTILINE)
     return {name: float(value) for name, value in found}

@@ -9,8 +9,9 @@ from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.member import Member, configure, described, listed
-from tests.conformance.transactional import Transactional, settled, stable_offset, until, worst
+from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.shipped.trail import events
+from tests.shipped.waiting import until
 from tests.simulation.groups.consumer_world import subscription
 
 SETTINGS = {

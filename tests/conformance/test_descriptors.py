@@ -147,10 +147,7 @@ def test_a_deleted_topic_holds_no_space(
         described = admin.describe_topic(topic)
         assert files_of(broker, str(described.topic_id)), "the control: they are open now"
         assert admin.delete_topic(topic) == E.NONE
-        deadline = time.monotonic() + 20
-        while files_of(broker, str(described.topic_id)):
-            assert time.monotonic() < deadline, files_of(broker, str(described.topic_id))
-            time.sleep(0.05)
+        broker.until(lambda: not files_of(broker, str(described.topic_id)), 20)
 
 
 def files_of(broker: ShippedBroker, topic_id: str) -> list[str]:
@@ -184,7 +181,4 @@ def _wait_for_late_imports(broker: ShippedBroker) -> None:
 
 def _wait_for(broker: ShippedBroker, line: str, times: int = 1) -> None:
     """Until the log says it so often."""
-    deadline = time.monotonic() + 20
-    while broker.log.read_text().count(line) < times:
-        assert time.monotonic() < deadline, broker.tail()
-        time.sleep(0.05)
+    broker.until(lambda: broker.log.read_text().count(line) >= times, 20)

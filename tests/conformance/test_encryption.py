@@ -9,7 +9,6 @@ import os
 import shutil
 import signal
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -32,7 +31,6 @@ from tests.conformance.encrypted import (
     key_directory,
     marked_files,
 )
-from tests.conformance.process import metric
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
@@ -54,19 +52,11 @@ def broker(tmp_path: Path) -> Iterator[ShippedBroker]:
     """Not started; it must log no traceback."""
     made = encrypting(tmp_path / "one")
     yield made
-    end(made)
+    made.end()
 
 
 def encrypting(directory: Path) -> ShippedBroker:
     return ShippedBroker(directory, extra={"storage": encryption()}, settings=FAST_COMPACTION)
-
-
-def end(broker: ShippedBroker) -> None:
-    """Stop it cleanly if it runs."""
-    if broker.running:
-        assert broker.stop() == 0, broker.tail()
-    log = broker.log.read_text(errors="replace") if broker.log.exists() else ""
-    assert "Traceback" not in log, broker.tail()
 
 
 def numbers(values: list[str]) -> list[int]:
@@ -127,10 +117,7 @@ def test_a_marker_is_in_no_file_and_in_many_without_encryption(
     for _ in range(3):
         use.produce("compacted", 60)
     use.consume("t", 50)
-    deadline = time.monotonic() + 15
-    while not metric(broker, "rivven_compaction_passes_total") and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert metric(broker, "rivven_compaction_passes_total"), broker.tail()
+    broker.until(lambda: broker.metric("rivven_compaction_passes_total"), 15)
     use.delete("gone")
     directories = [broker.data, key_directory(broker)]
     markers = [*MARKERS.values(), *verifier]
@@ -237,9 +224,8 @@ def test_no_key_and_no_passphrase_is_said_or_stored_anywhere(broker: ShippedBrok
     assert len(use.read("t")) == 5
     with pytest.raises(KafkaException):
         use.create("strange", encryption_key="nobodys")
-    host, port = broker.metrics_address()
     said = {
-        "metrics": urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10).read(),
+        "metrics": broker.metrics().encode(),
         "command line": Path(f"/proc/{broker.pid}/cmdline").read_bytes(),
         "config show": execute(
             [RIVVEN, "config", "show", broker.config_path], timeout=30, check=True, text=False
@@ -327,7 +313,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> ShippedBroker:
     use.create("t", segment_bytes="3000", index_interval_bytes="100")
     use.produce("t", 30, batch_num_messages=3)
     assert len(use.consume("t", 10)) == 10
-    end(broker)
+    broker.end()
     shutil.copytree(broker.data, pristine(broker) / "data")
     shutil.copytree(key_directory(broker), pristine(broker) / "keys")
     return broker
@@ -349,7 +335,7 @@ def stopped(kept: ShippedBroker) -> Iterator[ShippedBroker]:
     """The same for every test that damages it."""
     restore(kept)
     yield kept
-    end(kept)
+    kept.end()
 
 
 def assert_whole(broker: ShippedBroker) -> None:

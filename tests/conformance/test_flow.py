@@ -7,7 +7,6 @@ import re
 import sys
 import threading
 import time
-import urllib.request
 from collections.abc import Iterator
 
 import pytest
@@ -59,12 +58,7 @@ def slowest(client: Client, topic: str, count: int = 20) -> float:
 
 def memory_in_use(broker: ShippedBroker) -> dict[str, float]:
     """The memory budgets as /metrics shows them."""
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        text = answer.read().decode()
-    found = re.findall(
-        r"^(rivven_\w*(?:request|response)\w*memory\w*|rivven_\w*memory\w*) (\S+)$", text, re.M
-    )
+    found = re.findall(r"^(rivven_\w*memory\w*) (\S+)$", broker.metrics(), re.MULTILINE)
     return {name: float(value) for name, value in found}
 
 

@@ -7,8 +7,7 @@ import json
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -86,13 +85,6 @@ def free(broker: ShippedBroker) -> int:
     return found.f_bavail * found.f_frsize
 
 
-def wait(broker: ShippedBroker, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, broker.tail()
-        time.sleep(0.05)
-
-
 def is_ready(broker: ShippedBroker) -> bool:
     """What both listeners with /readyz say."""
     connection = http.client.HTTPConnection(*broker.metrics_address(), timeout=10)
@@ -113,17 +105,17 @@ def test_a_topic_can_be_deleted(broker: ShippedBroker) -> None:
         topic, other = topic_with_records(client), client.create_topic()
         fill(broker.data / "somebody's")
         assert free(broker) == 0
-        wait(broker, lambda: "is full" in broker.logged())
+        broker.until(lambda: "is full" in broker.logged(), SECONDS_MAX)
         refused = client.try_create_topic("one-more")
         assert refused.error_code == E.KAFKA_STORAGE_ERROR
         assert refused.error_message == "the broker's disk is full"
         assert is_ready(broker), "consumers are served"
         done = KeysCommand(broker).run("topic", "delete", topic, "--yes")
         assert done.returncode == 0, done.stderr + broker.tail()
-        wait(broker, lambda: free(broker) > 2 << 20)
+        broker.until(lambda: free(broker) > 2 << 20, SECONDS_MAX)
         assert recorded(broker, "topic_delete") == ["intent", "success"]
         rivven_audit("verify", log_of(broker))
-        wait(broker, lambda: client.produce(other, batch(b"x")).error_code == E.NONE)
+        broker.until(lambda: client.produce(other, batch(b"x")).error_code == E.NONE, SECONDS_MAX)
 
 
 @pytest.mark.nightly
@@ -133,7 +125,7 @@ def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: Ship
         topics, other = [topic_with_records(client, 2) for _ in range(3)], client.create_topic()
         hog = subprocess.Popen([sys.executable, "-c", HOG, broker.data / "somebody's"])
         try:
-            wait(broker, lambda: "is full" in broker.logged())
+            broker.until(lambda: "is full" in broker.logged(), SECONDS_MAX)
             for offset in range(SCARCE_EVENTS_MAX):
                 with Client(broker.connection(PLAIN)) as another:
                     assert another.produce(other, batch(b"x")).error_code == E.KAFKA_STORAGE_ERROR
@@ -144,7 +136,7 @@ def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: Ship
             hog.kill()
             hog.wait()
         (broker.data / "somebody's").unlink()
-        wait(broker, lambda: client.produce(other, batch(VALUE)).error_code == E.NONE)
+        broker.until(lambda: client.produce(other, batch(VALUE)).error_code == E.NONE, SECONDS_MAX)
         rivven_audit("verify", log_of(broker))
 
 
@@ -159,7 +151,7 @@ def test_records_can_be_deleted(broker: ShippedBroker) -> None:
         request = m.DeleteRecordsRequest(topics=[asked], timeout_ms=10_000)
         answer = client.call(ApiKey.DELETE_RECORDS, 2, request)
         assert answer.topics[0].partitions[0].error_code == E.NONE, broker.tail()
-        wait(broker, lambda: client.produce(other, batch(VALUE)).error_code == E.NONE)
+        broker.until(lambda: client.produce(other, batch(VALUE)).error_code == E.NONE, SECONDS_MAX)
         assert recorded(broker, "records_delete") == ["intent", "success"]
 
 
@@ -179,7 +171,7 @@ def test_shorter_retention_makes_room_after_a_restart(broker: ShippedBroker, end
     done = KeysCommand(broker).run("topic", "alter", topic, "--set", "retention.ms=1")
     assert done.returncode == 0, done.stderr + broker.tail()
     with Client(broker.connection(PLAIN)) as client:
-        wait(broker, lambda: client.produce(other, batch(VALUE)).error_code == E.NONE)
+        broker.until(lambda: client.produce(other, batch(VALUE)).error_code == E.NONE, SECONDS_MAX)
 
 
 def test_audit_lines_reach_a_topic_too(own_directory: Path) -> None:
@@ -206,7 +198,9 @@ def test_a_disk_that_fails_ends_the_readiness(own_directory: Path) -> None:
         with made as broker, Client(broker.connection(PLAIN)) as client:
             topic = client.create_topic()
             assert is_ready(broker)
-            wait(broker, lambda: client.produce(topic, batch(VALUE)).error_code == E.KAFKA_STORAGE_ERROR)
+            broker.until(
+                lambda: client.produce(topic, batch(VALUE)).error_code == E.KAFKA_STORAGE_ERROR, SECONDS_MAX
+            )
             assert not is_ready(broker)
             broker.kill()
 
@@ -241,4 +235,4 @@ def test_what_is_refused_says_that_the_disk_is_full(own_directory: Path) -> None
             assert refused.error_code == E.KAFKA_STORAGE_ERROR
             assert refused.error_message == "the disk of the audit trail is full"
             (disk / "somebody's").unlink()
-            wait(broker, lambda: command.run("topic", "create", "t").returncode == 0)
+            broker.until(lambda: command.run("topic", "create", "t").returncode == 0, SECONDS_MAX)

@@ -8,9 +8,8 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
-from tests.conformance.process import metric
-from tests.conformance.transactional import until
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 SHARES_BROKER = True
 
@@ -102,6 +101,6 @@ def test_a_new_pause_of_the_cleaner_holds_at_once(own_directory) -> None:
         topic = admin.create_topic(cleanup_policy="compact", segment_bytes=str(1 << 20))
         for _ in range(3):
             admin.produced(topic, bytes(600_000))
-        assert not metric(broker, "rivven_compaction_passes_total")
+        assert not broker.metric("rivven_compaction_passes_total")
         assert altered(admin, "", (name, SET, "10"), kind=BROKER) == 0
-        until(lambda: metric(broker, "rivven_compaction_passes_total"))
+        until(lambda: broker.metric("rivven_compaction_passes_total"))

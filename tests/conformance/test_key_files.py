@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.keys_commands import KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
@@ -36,10 +36,7 @@ def test_a_topic_without_its_keys_is_offline_alone_until_the_file_is_back(tmp_pa
         assert file.read_bytes() == b""
         assert str(file) in broker.tail(100_000)
         file.write_bytes(whole)
-        deadline = time.monotonic() + SECONDS_MAX
-        while keys.topic("unlucky")["problem"]:
-            assert time.monotonic() < deadline
-            time.sleep(0.2)
+        until(lambda: not keys.topic("unlucky")["problem"], SECONDS_MAX)
         use.produce("unlucky", 1)
         assert len(use.consume("unlucky", 4)) >= 4
         assert broker.stop() == 0, broker.tail()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -75,9 +74,7 @@ def use_keys(broker: ShippedBroker, found: Gathered) -> None:
     for arguments in (("rotate",), ("rewrap",), ("reencrypt", "--topic", "t"), ("list", "--topics")):
         found.hear("rivven keys", keys(*arguments, "-o", "json"))
     found.hear("rivven keys", keys("shred", "--topic", "no-such-topic", "--yes", code=13))
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        found.hear("metrics", answer.read())
+    found.hear("metrics", broker.metrics().encode())
     found.hear("processes", command_lines(broker.pid))
 
 

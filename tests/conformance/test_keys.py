@@ -17,6 +17,7 @@ from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, foun
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -98,10 +99,7 @@ class TestRotation:
         assert {kek["name"] for kek in keys.keks()} >= {"", "one", "two"}, "also what no topic uses"
         done = keys.run("topic", "alter", moved, "--set", "encryption.key=two")
         assert done.returncode == 0, done.stderr
-        deadline = time.monotonic() + 10
-        while keys.topic(moved)["keks"] != [names["two"]]:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        until(lambda: keys.topic(moved)["keks"] == [names["two"]], 10)
         certificate = keys.web.post("/v1/keys/shred", {"topic": moved}).json
         destroyed = {key["key_id"] for key in certificate["key_encryption_keys"] if key["destroyed"]}
         assert destroyed == set(names.values())

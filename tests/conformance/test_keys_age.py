@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from rivven.keys.keyring_file import KEYRING_NAME, KeyringFile
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
@@ -20,13 +20,6 @@ DAYS = 90
 DAY_MS = 86_400_000
 WAIT_SECONDS_MAX = 20.0
 PLAIN = "sasl_plaintext"
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def everything_is_under(keys: KeysCommand, kek: str) -> bool:
@@ -47,9 +40,9 @@ def test_a_key_of_ninety_days_is_replaced_and_what_a_rotation_left_is_rewrapped(
     keyring = KeyringFile(PrivateFiles(), str(tmp_path / "key-store" / KEYRING_NAME), now_ms=lambda: then_ms)
     old = keyring.rotate("")
     with broker:
-        wait_for(lambda: keys.current_kek() not in (young, old))
+        until(lambda: keys.current_kek() not in (young, old), WAIT_SECONDS_MAX)
         made = keys.current_kek()
-        wait_for(lambda: everything_is_under(keys, made))
+        until(lambda: everything_is_under(keys, made), WAIT_SECONDS_MAX)
         events = keys.web.get("/v1/audit/events?type=key_change&limit=10").json["items"]
         assert [event["result"] for event in events if event["resource"] == "kek:"] == ["intent", "success"]
         assert events[-1]["details"]["key_rotation_days"] == DAYS
@@ -57,6 +50,6 @@ def test_a_key_of_ninety_days_is_replaced_and_what_a_rotation_left_is_rewrapped(
         assert not everything_is_under(keys, by_hand)
         broker.kill()
     with broker, Client(broker.connection(PLAIN)) as client:
-        wait_for(lambda: everything_is_under(keys, by_hand))
+        until(lambda: everything_is_under(keys, by_hand), WAIT_SECONDS_MAX)
         assert keys.current_kek() == by_hand, "a key of today is not replaced"
         assert client.values("orders") == [MARKER]

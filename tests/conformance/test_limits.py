@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import socket
 import time
-import urllib.request
 from collections.abc import Iterator
 
 import pytest
@@ -45,10 +43,9 @@ def patient(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]
     """A broker with few places and the default deadlines, which close nothing during a test."""
     places = {"limits": {"max_connections_per_ip": PER_ADDRESS, "max_connections": TOTAL}}
     directory = tmp_path_factory.mktemp("patient")
-    with ShippedBroker(directory, settings=SETTINGS, protocols=("sasl_ssl", PLAIN), extra=places) as made:
+    made = ShippedBroker(directory, settings=SETTINGS, protocols=("sasl_ssl", PLAIN), extra=places)
+    with made.unharmed():
         yield made
-        assert made.stop() == 0, made.tail()
-    assert "Traceback" not in made.logged(), made.tail()
 
 
 def connect(connection: Connection, source: str = "127.0.0.1") -> socket.socket:
@@ -194,15 +191,7 @@ def test_connections_that_never_log_in_keep_nobody_out(patient: ShippedBroker) -
 
 def wait_for_connections(broker: ShippedBroker, count: int) -> None:
     """Wait until the broker counts exactly so many open connections."""
-    host, port = broker.metrics_address()
-    deadline = time.monotonic() + 20
-    while True:
-        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=20) as answer:
-            found = re.findall(r"^rivven_connections\{.*\} (\S+)$", answer.read().decode(), re.MULTILINE)
-        if sum(map(float, found)) == count:
-            return
-        assert time.monotonic() < deadline, found
-        time.sleep(0.02)
+    broker.until(lambda: broker.metric("rivven_connections{listener") == count, 20)
 
 
 def test_guessing_gets_slower(patient: ShippedBroker) -> None:

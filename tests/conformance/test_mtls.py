@@ -66,10 +66,8 @@ def broker(
         },
     }
     settings = {"connection.failed.authentication.delay.ms": 0}
-    with ShippedBroker(directory, settings=settings, extra=extra) as made:
+    with ShippedBroker(directory, settings=settings, extra=extra).unharmed() as made:
         yield made
-        assert made.stop() == 0, made.tail()
-    assert "Traceback" not in made.log.read_text(errors="replace"), made.tail()
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
@@ -196,9 +195,7 @@ def test_no_token_is_found_in_log_metrics_or_what_the_client_hears(
     good, bad = issuer.token(jti="canary"), issuer.token(aud="canary-audience", exp=1)
     login(broker, good).close()
     refusal(broker, bad)
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as response:
-        metrics = response.read()
+    metrics = broker.metrics().encode()
     assert b'rivven_oidc_key_fetches_total{issuer="' + issuer.url.encode() in metrics
     outputs = {"log": broker.log.read_bytes(), "metrics": metrics}
     assert leaks([part for token in (good, bad) for part in token.split(".")[1:]], outputs) == []

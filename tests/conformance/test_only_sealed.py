@@ -22,7 +22,8 @@ from rivven.log.files import OsFiles
 from rivven.records.batch import patch_offset_and_epoch
 from tests.conformance.client import batch
 from tests.conformance.keys_commands import EncryptedPlace
-from tests.conformance.process import LogTail, metric
+from tests.conformance.process import LogTail
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -111,14 +112,14 @@ def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bo
     tail.wait_for(f"partition {topic_id}-0 is offline")
     [said] = tail.lines(f"partition {topic_id}-0 is offline")
     assert f"{path}, position 0: {path.name} is not sealed, and by the key store" in said
-    assert metric(place.broker, "rivven_partitions_offline") == 1
+    assert place.broker.metric("rivven_partitions_offline") == 1
     place.end(kill)
     path.write_bytes(before)
     place.broker.start()
     with place.client() as client:
         assert client.values(topic) == whole
         assert client.produced(topic, b"more") == 6
-    assert metric(place.broker, "rivven_partitions_offline") == 0
+    assert place.broker.metric("rivven_partitions_offline") == 0
 
 
 @pytest.mark.nightly
@@ -137,10 +138,7 @@ def test_without_the_mark_it_is_believed(place: Place) -> None:
     place.end(kill=False)
     place.segments(topic_id)[0].write_bytes(before)
     place.broker.start()
-    deadline = time.monotonic() + MARK_SECONDS_MAX
-    while place.may_hold_plain("unmarked"):
-        assert time.monotonic() < deadline, "nothing is in plain any more"
-        time.sleep(0.05)
+    until(lambda: not place.may_hold_plain("unmarked"), MARK_SECONDS_MAX)
 
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
@@ -234,7 +232,7 @@ def test_offsets_of_groups_are_not_forged_so_either(place: Place) -> None:
     before = {path: forge(path) for path in held}
     assert before
     place.broker.start()
-    assert metric(place.broker, "rivven_partitions_offline") == len(held)
+    assert place.broker.metric("rivven_partitions_offline") == len(held)
     with place.client() as client:
         assert len(client.values("grouped")) == 6, "other topics go on"
     place.end(kill=False)

@@ -37,10 +37,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority)
         ],
         "auth": {"mtls_mapping": {"type": "common_name", "prefix": "x509:"}},
     }
-    with ShippedBroker(directory, extra=extra) as made:
+    with ShippedBroker(directory, extra=extra).unharmed() as made:
         yield made
-        assert made.stop() == 0, made.tail()
-    assert "Traceback" not in made.log.read_text(errors="replace"), made.tail()
 
 
 @pytest.fixture(scope="module")

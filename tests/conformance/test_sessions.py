@@ -14,6 +14,7 @@ from tests.conformance.process import LOG_SECONDS_MAX, LogTail
 from tests.conformance.wire import Refused
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.waiting import until
 
 LIFETIME_S = 4.0
 """Four renewals outlast it, and each of them may be more than two seconds late."""
@@ -44,10 +45,7 @@ def test_at_its_end_the_connection_closes(broker: ShippedBroker, plain: Connecti
         closes_after_answering_what_was_begun(plain)
         for outcome in idle:
             outcome.result()
-    deadline = time.monotonic() + LOG_SECONDS_MAX
-    while len(log.lines("session expired")) < 3:
-        assert time.monotonic() < deadline, log.lines()
-        time.sleep(0.01)
+    until(lambda: len(log.lines("session expired")) >= 3, LOG_SECONDS_MAX, log.lines)
 
 
 def closes_even_if_nothing_is_asked(plain: Connection, handshake: int) -> None:

@@ -22,8 +22,9 @@ from tests.conformance.sharing import (
     reset,
 )
 from tests.conformance.test_consumer_groups import classic_join
-from tests.conformance.transactional import Transactional, until, worst
+from tests.conformance.transactional import Transactional, worst
 from tests.shipped.trail import wait_for
+from tests.shipped.waiting import until
 
 SETTINGS = {
     "group.share.max.size": 3,

@@ -12,7 +12,7 @@ from rivven.log.examiner import EXAMINATION_NAME, load_examination
 from rivven.log.files import OsFiles
 from rivven.records.batch import iterate_batches, patch_max_timestamp, seal_batch
 from tests.conformance.client import Client, batch, now_ms
-from tests.conformance.process import LogTail, metric
+from tests.conformance.process import LogTail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 
 pytestmark = pytest.mark.slow
@@ -60,7 +60,7 @@ def test_it_is_examined_once(own_directory: Path) -> None:
             with Client(broker.connection(PLAIN)) as client:
                 assert client.list_offset(topic, times[7]).offset == 7
                 assert client.list_offset(topic, -3).offset == 9
-                assert metric(broker, "rivven_unreadable_batches") == 1
+                assert broker.metric("rivven_unreadable_batches") == 1
             assert broker.stop() == 0
             found = load_examination(OsFiles(), str(data))
             assert found is not None
@@ -74,4 +74,4 @@ def test_it_is_examined_once(own_directory: Path) -> None:
         broker.start()
         with Client(broker.connection(PLAIN)) as client:
             assert client.values(topic) == [b"v"] * 9
-            assert metric(broker, "rivven_unreadable_batches") == 0
+            assert broker.metric("rivven_unreadable_batches") == 0

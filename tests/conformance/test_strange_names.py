@@ -8,7 +8,6 @@ import json
 import os
 import pty
 import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -125,8 +124,6 @@ def test_no_metric_has_it_as_a_label(broker: ShippedBroker, plain: Connection, g
     with Client(plain, login=False) as client:
         request = m.SaslHandshakeRequest(mechanism=group)
         assert client.call(ApiKey.SASL_HANDSHAKE, 1, request).error_code
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        page = answer.read().decode()
+    page = broker.metrics()
     assert 'rivven_authentication_failures_total{mechanism="unknown"}' in page
     assert harmless(page) and "=1+41" not in page

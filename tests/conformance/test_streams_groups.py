@@ -9,9 +9,10 @@ from tests.conformance.member import Member, described, listed
 from tests.conformance.sharing import configure
 from tests.conformance.streaming import Beat, Thread, converge, internal, joining, part
 from tests.conformance.test_consumer_groups import classic_join
-from tests.conformance.transactional import Transactional, settled, until, worst
+from tests.conformance.transactional import Transactional, settled, worst
 from tests.interop.test_cli_dry_run import Cli
 from tests.shipped.trail import events
+from tests.shipped.waiting import until
 
 SETTINGS = {
     "group.streams.max.size": 3,

@@ -6,7 +6,6 @@ import hashlib
 import os
 import ssl
 import time
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -109,11 +108,9 @@ class World:
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     made = World(tmp_path_factory.mktemp("world"))
-    with made.broker:
+    with made.broker.unharmed():
         served_by(made.ports()[-1], seconds=START_SECONDS_MAX)  # The first connection loads the Admin API.
         yield made
-        assert made.broker.stop() == 0, made.broker.tail()
-    assert "Traceback" not in made.broker.log.read_text(errors="replace"), made.broker.tail()
 
 
 @pytest.fixture(scope="module")
@@ -124,14 +121,6 @@ def broker(world: World) -> ShippedBroker:
 @pytest.fixture(scope="module")
 def plain(world: World) -> Connection:
     return world.connection()
-
-
-def metric(broker: ShippedBroker, start: str) -> float:
-    """The value of the first metric whose name and labels start so."""
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-        page: str = answer.read().decode()
-    return float(next(line for line in page.splitlines() if line.startswith(start)).rpartition(" ")[2])
 
 
 def admin_api(world: World) -> Web:
@@ -193,7 +182,7 @@ def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
         Client(world.connection()) as client,
         Client(world.connection(MTLS, world.clients.issue("c"))) as other,
     ):
-        failures = metric(world.broker, 'rivven_tls_reloads_total{outcome="failure",section="server.tls"}')
+        failures = world.broker.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}')
         leaf = world.root.issue()
         way(world, leaf)
         world.wait_shown(leaf)
@@ -201,7 +190,7 @@ def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
         assert other.metadata().brokers
         with Client(world.connection()) as later:
             assert later.produced(topic, b"and here") == 1
-        now = metric(world.broker, 'rivven_tls_reloads_total{outcome="failure",section="server.tls"}')
+        now = world.broker.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}')
         assert now == failures, "what was half there for a moment is no failure"
 
 
@@ -227,7 +216,7 @@ def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what
     for port in world.ports():
         assert served_by(port) == leaf.der
     deadline = time.monotonic() + PICKED_UP_S
-    while metric(world.broker, 'rivven_tls_refused{section="server.tls"}') != 1:  # each section for itself
+    while world.broker.metric('rivven_tls_refused{section="server.tls"}') != 1:  # each section for itself
         assert time.monotonic() < deadline, world.broker.tail()
         time.sleep(0.05)
     refused = wait_for(
@@ -237,7 +226,7 @@ def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what
     mended = world.show(world.root.issue())
     world.wait_shown(mended)
     log.wait_for("the files of server.tls are sound again")
-    assert metric(world.broker, 'rivven_tls_refused{section="server.tls"}') == 0
+    assert world.broker.metric('rivven_tls_refused{section="server.tls"}') == 0
 
 
 def test_days_to_the_end_follow_what_is_in_force(world: World) -> None:
@@ -245,7 +234,7 @@ def test_days_to_the_end_follow_what_is_in_force(world: World) -> None:
         leaf = world.show(world.root.issue(seconds=days * 86_400.0))
         world.wait_shown(leaf)
         name = 'rivven_tls_expiry_days{file="server.tls.cert_path"}'
-        assert metric(world.broker, name) == pytest.approx(days, abs=0.01)
+        assert world.broker.metric(name) == pytest.approx(days, abs=0.01)
 
 
 def test_the_admin_api_tells_what_is_in_force(world: World) -> None:
@@ -362,7 +351,7 @@ class TestClients:
             assert live.is_closed(PROMISED_S)
         assert is_refused(world.connection(MTLS, client))
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))
-        assert metric(world.broker, "rivven_tls_crl_days") < 0
+        assert world.broker.metric("rivven_tls_crl_days") < 0
         assert wait_for(world.broker, lambda item: item["action"] == "expire" and item["result"] == "failure")
         self.restore(world, client)
 

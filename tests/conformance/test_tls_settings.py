@@ -129,10 +129,8 @@ def test_each_kind_of_client_is_shown_its_kind_of_key(own_directory: Path) -> No
             assert cipher_with(port, f"ECDHE-{suite}") == (f"ECDHE-{suite}", issued.der)
         rsa = root.issue(key=rsa_key())
         rsa.write(own_directory / "tls", "rsa")
-        deadline = time.monotonic() + 10
-        while cipher_with(port, "ECDHE-RSA-AES128-GCM-SHA256") != ("ECDHE-RSA-AES128-GCM-SHA256", rsa.der):
-            assert time.monotonic() < deadline, broker.tail()
-            time.sleep(0.05)
+        cipher = "ECDHE-RSA-AES128-GCM-SHA256"
+        broker.until(lambda: cipher_with(port, cipher) == (cipher, rsa.der), 10)
         assert served_by(port) == ecdsa.der, "each for itself"
         newest = int(broker.ready["listeners"]["newest"].rpartition(":")[2])
         assert cipher_with(newest, CIPHERS_OF_1_2) is None, "min_version"

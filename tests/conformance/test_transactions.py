@@ -14,17 +14,11 @@ from rivven.types import Operation, ResourceType
 from tests.conformance.answers import error_codes
 from tests.conformance.client import Client, batch, fresh, produce_request
 from tests.conformance.encrypted import encryption
-from tests.conformance.transactional import (
-    Transactional,
-    committed_values,
-    settled,
-    stable_offset,
-    until,
-    worst,
-)
+from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.waiting import until
 
 both_protocols = pytest.mark.parametrize("protocol", [1, 2])
 

@@ -21,7 +21,7 @@ from rivven_client.admin import AdminApi, path
 from rivven_client.profile import Profile
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import PROMISED_S, Live
-from tests.conformance.process import LogTail, metric
+from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
@@ -148,9 +148,9 @@ class TestLoggingIn:
 
     def test_unknown_users_cost_a_derivation_like_known_ones(self, broker: ShippedBroker) -> None:
         def made(account: Account) -> float:
-            before = metric(broker, "rivven_password_derivations_total")
+            before = broker.metric("rivven_password_derivations_total")
             assert not logs_in(broker, account)
-            return metric(broker, "rivven_password_derivations_total") - before
+            return broker.metric("rivven_password_derivations_total") - before
 
         wrong = [Account("fred", "x"), DISABLED, Account("nobody", "x")]
         assert [made(account) for account in wrong] == [1, 1, 1]
@@ -217,9 +217,9 @@ class TestFileChanges:
             replace(broker, users_file, good_lines(oops="roles: reader"), "users.oops.roles: must be a list")
             assert client.metadata().brokers
         assert logs_in(broker, FRED)
-        assert metric(broker, "rivven_users_file_refused") == 1
+        assert broker.metric("rivven_users_file_refused") == 1
         replace(broker, users_file, good_lines())
-        assert metric(broker, "rivven_users_file_refused") == 0
+        assert broker.metric("rivven_users_file_refused") == 0
 
     def test_a_name_the_metadata_has_too_is_not_taken_over(
         self, broker: ShippedBroker, admin: Client, users_file: Path

@@ -1,6 +1,5 @@
 """A transactional producer over the raw wire. Each step returns its error code."""
 
-import time
 from collections import Counter
 
 from rivven.errors import ErrorCode as E
@@ -8,6 +7,7 @@ from rivven.protocol import messages as m
 from rivven.records.batch import iterate_batches, read_records
 from tests.conformance.answers import error_codes
 from tests.conformance.client import batch, fresh, produce_request
+from tests.shipped.waiting import until
 
 PASSING = {
     E.COORDINATOR_LOAD_IN_PROGRESS,
@@ -17,14 +17,6 @@ PASSING = {
     E.NOT_ENOUGH_REPLICAS,
     E.NOT_LEADER_OR_FOLLOWER,
 }
-
-
-def until(condition):
-    deadline = time.monotonic() + 60
-    while not (found := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-    return found
 
 
 def settled(client, version, request):

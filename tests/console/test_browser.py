@@ -114,9 +114,9 @@ class Console(Browser):
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     extra = {"storage": encryption(key_rotation_days=90)}
-    with ShippedBroker(tmp_path_factory.mktemp("shop"), settings=NO_RETENTION_CHECK, extra=extra) as broker:
+    broker = ShippedBroker(tmp_path_factory.mktemp("shop"), settings=NO_RETENTION_CHECK, extra=extra)
+    with broker.unharmed():
         yield broker
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 @pytest.fixture(scope="module")

@@ -41,9 +41,8 @@ def broker(tmp_path_factory, authority):
         admin={"bind": "127.0.0.1:0", "tls": tls | {"client_auth": "optional", "ca_path": str(authority.ca)}},
         auth={"mtls_mapping": {"type": "common_name"}},
     )
-    with made:
+    with made.unharmed():
         yield made
-    assert "Traceback" not in made.logged(), made.tail()
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ import pytest
 
 from rivven.tls import pki
 from tests.dev.runbook import Operator, blocks
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
@@ -36,10 +37,7 @@ def scripts(heading: str) -> list[str]:
 
 
 def within(seconds: float, done: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + seconds
-    while not done():
-        assert time.monotonic() < deadline, what
-        time.sleep(0.02)
+    until(lambda: done(), seconds, lambda: what)
 
 
 @pytest.fixture

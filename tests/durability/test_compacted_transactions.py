@@ -5,10 +5,11 @@ import json
 import pytest
 
 from tests.conformance.client import Client
-from tests.conformance.transactional import Transactional, until
+from tests.conformance.transactional import Transactional
 from tests.durability.transacting import SETTINGS, read_by_librdkafka
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.durability, pytest.mark.slow]
 

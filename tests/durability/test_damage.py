@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -90,10 +89,7 @@ def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker, at:
     directory = fill(broker, "rotten")
     path = sorted(directory.glob("*.log"))[3]
     flip(path, at)
-    deadline = time.monotonic() + SECONDS_MAX
-    while f"{path}, position " not in broker.logged():
-        assert time.monotonic() < deadline, broker.tail()
-        time.sleep(0.1)
+    broker.until(lambda: f"{path}, position " in broker.logged(), SECONDS_MAX)
     broker.stop()
     assert rivven("log", "verify", broker.data).returncode == 7
     assert rivven("log", "repair", directory, "--yes").returncode == 0

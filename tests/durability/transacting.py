@@ -24,12 +24,12 @@ from tests.conformance.transactional import (
     committed_values,
     settled,
     stable_offset,
-    until,
     worst,
 )
 from tests.conformance.wire import Closed
 from tests.durability.history import Attempt, History
 from tests.interop.reference import SLICE_SECONDS, TO_THE_END
+from tests.shipped.waiting import until
 
 RUNS_PER_KILL = 5
 TRANSACTIONS = 12

@@ -30,11 +30,11 @@ def _one_at_a_time():
 
 @pytest.fixture
 def manual(tmp_path):
-    with ShippedBroker(tmp_path / "rivven", extra={"storage": {"encryption": {"enabled": True}}}) as broker:
+    broker = ShippedBroker(tmp_path / "rivven", extra={"storage": {"encryption": {"enabled": True}}})
+    with broker.unharmed():
         manual = Manual(broker, tmp_path)
         yield manual
         manual.end_tools()
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 @pytest.fixture

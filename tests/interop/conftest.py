@@ -48,10 +48,8 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
     """
     settings = {"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 1}
     broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings | NO_RETENTION_CHECK)
-    with broker:
+    with broker.unharmed():
         yield broker
-        assert broker.running, f"the broker died: {broker.tail()}"
-    assert "Traceback" not in broker.log.read_text(errors="replace"), broker.tail()
 
 
 @pytest.fixture

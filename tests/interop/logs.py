@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 from tests.shipped.broker import ShippedBroker
 
 WAIT_SECONDS_MAX = 30.0
@@ -11,7 +9,4 @@ WAIT_SECONDS_MAX = 30.0
 
 def assert_logs(broker: ShippedBroker, text: str, *, after: int = 0) -> None:
     """Wait until the log holds `text` beyond its first `after` characters."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while text not in broker.logged()[after:]:
-        assert time.monotonic() < deadline, f"{text!r} was not logged: {broker.tail()}"
-        time.sleep(0.02)
+    broker.until(lambda: text in broker.logged()[after:], WAIT_SECONDS_MAX)

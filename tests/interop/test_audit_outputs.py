@@ -19,6 +19,7 @@ from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.pki import Pki, make_pki
+from tests.shipped.ports import free_port
 from tests.shipped.trail import assert_chained, events, log_of, rivven_audit
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop]
@@ -30,11 +31,6 @@ MODULES = (
     "usr/lib/*/rsyslog/lmnsd_gtls.so",
 )
 """Where distributions put rsyslog's TLS driver."""
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
 
 
 @dataclass

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -72,14 +71,8 @@ class Company:
 
     def accepted(self) -> dict[str, float]:
         """Connections so far, of the clients that keep theirs."""
-        host, port = self.broker.metrics_address()
-        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-            lines = answer.read().decode().splitlines()
-        starts = {item: f'rivven_connections_accepted_total{{listener="{item}"}}' for item in STEADY}
-        return {
-            item: float(next(line for line in lines if line.startswith(start)).rpartition(" ")[2])
-            for item, start in starts.items()
-        }
+        series = 'rivven_connections_accepted_total{{listener="{}"}}'
+        return {item: self.broker.metric(series.format(item)) for item in STEADY}
 
     def port(self, listener: str) -> int:
         return int(self.broker.ready["listeners"][listener].rpartition(":")[2])
@@ -93,10 +86,8 @@ class Company:
 @pytest.fixture
 def company(tmp_path: Path) -> Iterator[Company]:
     made = Company(tmp_path)
-    with made.broker:
+    with made.broker.unharmed():
         yield made
-        assert made.broker.stop() == 0, made.broker.tail()
-    assert "Traceback" not in made.broker.log.read_text(errors="replace"), made.broker.tail()
 
 
 def loads_of(company: Company, authority: Authority, directory: Path) -> dict[str, Load]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -104,16 +103,10 @@ class World:
         command = ["--command-config", properties, "--admin-url", self.broker.admin_url()]
         return execute([RIVVEN, *command, *words], timeout=30)
 
-    def metric(self, name: str) -> float:
-        host, port = self.broker.metrics_address()
-        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=WAIT) as answer:
-            lines = answer.read().decode().splitlines()
-        return float(next(line.split()[-1] for line in lines if line.startswith(f"{name} ")))
-
     def until(self, metric: str, value: float) -> float:
         """Wait for a metric to reach a value; how long it took in seconds."""
         start = running_time()
-        while self.metric(metric) < value:
+        while self.broker.metric(metric) < value:
             assert running_time() < start + WAIT, self.broker.tail()
             time.sleep(0.02)
         return running_time() - start
@@ -121,11 +114,11 @@ class World:
     def begin_again(self) -> None:
         """With the one permit in force, whatever the test before has left."""
         name = "rivven_policy_last_success_timestamp_seconds"
-        before = self.metric(name)
+        before = self.broker.metric(name)
         if (self.policies / "all.cedar").read_text() != ONE_PERMIT:
             self.write(ONE_PERMIT)
             self.until(name, before + 0.001)
-        assert self.metric("rivven_policies") == 1
+        assert self.broker.metric("rivven_policies") == 1
 
 
 @pytest.fixture(scope="module")
@@ -204,7 +197,7 @@ NESTED = f'@id("n")\npermit(principal, action, resource)\nwhen {{ {"(" * 1000}tr
 
 def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> None:
     names = " || ".join(f'resource == Topic::"{name}"' for name in (*range(5000), "theirs"))
-    since = world.metric("rivven_policy_last_success_timestamp_seconds")
+    since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
     world.write(f'@id("all") permit(principal, action == Action::"Write", resource) when {{ {names} }};')
     world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001)
     assert world.produce("theirs", idempotent=False) is None
@@ -216,14 +209,14 @@ def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> N
     ["permit(", ONE_PERMIT + ONE_PERMIT, '@id("x") forbid(principal, action, resource);', NESTED],
 )
 def test_broken_policies_leave_those_from_before_and_show_it(world: World, broken: str) -> None:
-    since = world.metric("rivven_policy_last_success_timestamp_seconds")
+    since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
     assert since > 0
-    failures = world.metric("rivven_policy_reload_failures_total")
+    failures = world.broker.metric("rivven_policy_reload_failures_total")
     said = len(world.broker.log.read_text(errors="replace"))
     world.write(broken)
     assert world.until("rivven_policy_reload_failures_total", failures + 1) <= LIVE_SECONDS_MAX
     assert world.produce("mine") is None
-    assert world.metric("rivven_policy_last_success_timestamp_seconds") == since
+    assert world.broker.metric("rivven_policy_last_success_timestamp_seconds") == since
     assert_logs(world.broker, "those from before stay in force", after=said)
     world.write(ONE_PERMIT.replace("mine", "theirs"))
     assert world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001) <= LIVE_SECONDS_MAX

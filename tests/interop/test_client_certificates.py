@@ -36,10 +36,8 @@ def mtls(tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority) -
         ],
         "auth": {"mtls_mapping": {"type": "rules", "rules": RULES}},
     }
-    with ShippedBroker(directory, extra=extra) as broker:
+    with ShippedBroker(directory, extra=extra).unharmed() as broker:
         yield broker
-        assert broker.stop() == 0, broker.tail()
-    assert "Traceback" not in broker.log.read_text(errors="replace"), broker.tail()
 
 
 @pytest.fixture(scope="module")

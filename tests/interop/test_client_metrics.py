@@ -4,7 +4,6 @@ import socket
 import ssl
 import subprocess
 import threading
-import urllib.request
 from base64 import urlsafe_b64encode
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from uuid import UUID, uuid4
@@ -24,13 +23,14 @@ from rivven.records.compression import GZIP, LZ4, NONE, ZSTD, compress
 from rivven.telemetry.client_export import RESOURCES_MAX, export_metrics
 from tests.conformance.client import Client
 from tests.conformance.sharing import ask
-from tests.conformance.transactional import until, worst
+from tests.conformance.transactional import worst
 from tests.deployment.sites import section
 from tests.deployment.test_tracing import attributes
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.pki import make_pki
 from tests.shipped.trail import events
+from tests.shipped.waiting import until
 
 HOUR = 3_600_000
 
@@ -64,9 +64,8 @@ def server(tmp_path_factory, collector):
     secret = tmp_path_factory.mktemp("broker") / "secret"
     secret.write_text("Bearer b\n")
     sink = {"endpoint": collector.url, "ca_path": str(collector.ca), "authorization": f"file:{secret}"}
-    with ShippedBroker(secret.parent, extra={"client_metrics": sink}) as broker:
+    with ShippedBroker(secret.parent, extra={"client_metrics": sink}).unharmed() as broker:
         yield broker
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 @pytest.fixture
@@ -128,8 +127,7 @@ def names(entries):
 
 
 def counted(broker, result):
-    with urllib.request.urlopen(f"http://{broker.ready['metrics']}/metrics", timeout=60) as answer:
-        lines = answer.read().decode().splitlines()
+    lines = broker.metrics().splitlines()
     return sum(float(line.split()[1]) for line in lines if f'pushes_total{{result="{result}"}}' in line)
 
 

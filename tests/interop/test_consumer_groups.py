@@ -13,10 +13,11 @@ from confluent_kafka import Consumer
 from rivven.protocol import messages as m
 from rivven_client import TLS, sync
 from tests.conformance.member import Member, described, listed
-from tests.conformance.transactional import settled, until
+from tests.conformance.transactional import settled
 from tests.interop.programs import CLIENTS
 from tests.interop.test_cli import Cli
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -24,9 +25,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.fixture(scope="module")
 def login(tmp_path_factory):
     settings = {"group.consumer.heartbeat.interval.ms": 200}
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings) as broker:
+    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as broker:
         yield broker.connection()
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 def migrate(wire, classic, new):

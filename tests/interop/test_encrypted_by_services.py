@@ -14,7 +14,6 @@ from confluent_kafka import KafkaException
 
 from tests.conformance.encrypted import MARKERS, EncryptedUse, encryption, key_directory, marked_files
 from tests.conformance.keys_commands import KeysCommand
-from tests.conformance.process import metric
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer, ScriptedKms
@@ -109,10 +108,7 @@ def broker(tmp_path: Path) -> Iterator[ShippedBroker]:
     """Not started, without `storage`; it must log no traceback."""
     made = ShippedBroker(tmp_path / "one")
     yield made
-    if made.running:
-        assert made.stop() == 0, made.tail()
-    log = made.log.read_text(errors="replace") if made.log.exists() else ""
-    assert "Traceback" not in log, made.tail()
+    made.end()
 
 
 def refused(broker: ShippedBroker) -> str:
@@ -136,7 +132,7 @@ def test_clients_notice_nothing_and_the_disk_tells_nothing(broker: ShippedBroker
     use.create("newer")
     use.produce("newer", 5)
     assert len(use.read("newer")) == 5 and len(use.consume("t", 50, "others")) == 50
-    assert metric(broker, UNWRAPS) <= 1 + 3, "the metadata key, and a key for each topic"
+    assert broker.metric(UNWRAPS) <= 1 + 3, "the metadata key, and a key for each topic"
     assert broker.stop() == 0
     assert marked_files([broker.data, key_directory(broker)], MARKERS.values()) == {}
     assert not any(secret in broker.log.read_text() for secret in service.secrets)

@@ -20,6 +20,7 @@ from tests.interop.groups import SIZES, settle
 from tests.interop.reference import Reference
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
@@ -115,7 +116,7 @@ def test_group_members_join_and_leave(
             producer.produce(topic, value, partition=partition)
             expected.add(value)
         assert producer.flush(END_SECONDS_MAX) == 0
-        _wait_for(lambda: all_values() == expected)
+        until(lambda: all_values() == expected, END_SECONDS_MAX)
 
 
 def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker, tmp_path: Path) -> None:
@@ -142,7 +143,7 @@ def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker,
         pipe = process.stdin.fileno()
         for index in range(restarted_at):
             os.write(pipe, b"%d\n" % index)
-        _wait_for(lambda: sum(reference.end_offsets(topic).values()) > 0)
+        until(lambda: sum(reference.end_offsets(topic).values()) > 0, END_SECONDS_MAX)
         assert own_broker.stop() == 0
         for index in range(restarted_at, 2 * restarted_at):
             os.write(pipe, b"%d\n" % index)
@@ -152,10 +153,3 @@ def test_idempotent_produce_across_restart(kcat: str, own_broker: ShippedBroker,
         process.stdin.close()
         assert process.wait(90) == 0, process.stderr.read().decode()
     assert [row.value for row in reference.read(topic)] == [b"%d" % index for index in range(count)]
-
-
-def _wait_for(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + END_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(POLL_SECONDS)

@@ -59,13 +59,10 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
         settings={"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 0},
         extra={"listeners": [listener], "auth": {"users_file": str(users)}},
     )
-    with made:
+    with made.unharmed():
         yield made
-        assert made.running, f"the broker died: {made.tail()}"
-        assert made.stop() == 0, made.tail()
     said = {str(file): file.read_bytes() for file in made.data.rglob("*") if file.is_file()}
     said["log"] = made.log.read_bytes()
-    assert b"Traceback" not in said["log"], made.tail()
     secrets = [OF_FILE.password, STORED.password, DISABLED.password, WRONG]
     assert leaks(secrets, said) == []
     assert leaks([STORED.user], said), "the control: what was said is searched"

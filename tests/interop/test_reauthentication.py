@@ -6,9 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import re
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -31,25 +29,15 @@ RENEWALS = 2
 @pytest.fixture(scope="module")
 def brief(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
     settings = {"connections.max.reauth.ms": LIFETIME_MS}
-    with ShippedBroker(tmp_path_factory.mktemp("brief"), settings=settings) as broker:
+    with ShippedBroker(tmp_path_factory.mktemp("brief"), settings=settings).unharmed() as broker:
         yield broker
-        assert broker.stop() == 0, broker.tail()
-    assert "Traceback" not in broker.log.read_text(errors="replace"), broker.tail()
-
-
-def total(broker: ShippedBroker, name: str) -> float:
-    """The sum of a metric over its labels."""
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as response:
-        text = response.read().decode()
-    return sum(map(float, re.findall(rf"^{name}(?:\{{.*\}})? (\S+)$", text, re.MULTILINE)))
 
 
 async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: ShippedBroker) -> None:
     """Its idempotent producer lives through a new connection every two seconds."""
     reference = Reference(brief.connection())
     topic = await asyncio.to_thread(reference.create_topic, "aiokafka", 1, {})
-    before = total(brief, "rivven_connections_accepted_total")
+    before = brief.metric("rivven_connections_accepted_total")
     sent = 0
     async with AIOKafkaProducer(**brief.connection().aiokafka(), enable_idempotence=True) as producer:
         pending = []
@@ -62,7 +50,7 @@ async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: Sh
                 pending.clear()
             await asyncio.sleep(0.001)
         await asyncio.gather(*pending)
-    reconnected = total(brief, "rivven_connections_accepted_total") - before
+    reconnected = brief.metric("rivven_connections_accepted_total") - before
     assert reconnected >= SECONDS / (LIFETIME_MS / 1000) - 1, "sessions did end"
     stored = [int(row.value or b"") for row in await asyncio.to_thread(reference.read, topic)]
     assert stored == list(range(sent)), f"{sent} sent, {len(stored)} stored, {len(set(stored))} different"
@@ -90,7 +78,7 @@ def test_librdkafka_renews_on_the_live_connection(tmp_path: Path) -> None:
             producer.produce(topic, b"v", on_delivery=lambda error, _: delivered.append(error))
             producer.poll(0.02)
         assert producer.flush(20) == 0
-        assert total(broker, "rivven_authentications_total") > RENEWALS
+        assert broker.metric("rivven_authentications_total") > RENEWALS
         assert {
             name: statistic["disconnects"]
             for name, statistic in statistics.items()

@@ -120,15 +120,13 @@ def documented(
             "oidc": {"issuers": [issuer.settings(prefix="idp-")]},
         },
     }
-    with ShippedBroker(directory, extra=extra) as broker:
+    with ShippedBroker(directory, extra=extra).unharmed() as broker:
         reference = Reference(broker.connection())
         reference.create_topic(TOPIC)
         reference.create_user(USER.user, USER.password)
         for name in (USER.user, f"idp-{USER.user}", f"x509:{USER.user}"):
             reference.allow_prefix(name, TOPIC)
         yield broker
-        assert broker.stop() == 0, broker.tail()
-    assert "Traceback" not in broker.log.read_text(errors="replace"), broker.tail()
 
 
 @pytest.fixture(scope="module")

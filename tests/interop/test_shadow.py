@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -89,11 +88,8 @@ def produce(broker: ShippedBroker, topic: str) -> KafkaError | None:
 
 def compared(broker: ShippedBroker) -> dict[str, float]:
     """The shadow's counters by outcome."""
-    host, port = broker.metrics_address()
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=WAIT) as answer:
-        text = answer.read().decode()
     name = "rivven_shadow_decisions_total"
-    lines = (line for line in text.splitlines() if line.startswith(f"{name}{{"))
+    lines = (line for line in broker.metrics().splitlines() if line.startswith(f"{name}{{"))
     return {line.partition('outcome="')[2].partition('"')[0]: float(line.split()[-1]) for line in lines}
 
 
@@ -182,10 +178,7 @@ def test_roles_and_super_users_of_the_candidate_are_its_own(tmp_path: Path) -> N
         admin = AdminClient(broker.connection().librdkafka())
         for future in admin.create_topics([NewTopic("mine", 1, 1)]).values():
             future.result(WAIT)
-        deadline = time.monotonic() + WAIT
-        while "would_deny" not in compared(broker):
-            assert time.monotonic() < deadline, broker.tail()
-            time.sleep(0.05)
+        broker.until(lambda: "would_deny" in compared(broker), WAIT)
         assert_logs(broker, "no rbac rule allows it")
 
 
@@ -226,10 +219,8 @@ def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> Non
         before = compared(broker)
         assert produce(broker, "orders-1") is None
         assert produce(broker, "orders-2") is None
-        deadline = time.monotonic() + WAIT
-        while compared(broker)["would_deny"] == before["would_deny"]:
-            assert time.monotonic() < deadline, "the candidate's last good rules deny orders-2"
-            time.sleep(0.05)
+        # The candidate's last good rules deny orders-2,
+        broker.until(lambda: compared(broker)["would_deny"] != before["would_deny"], WAIT)
         assert "on topic 'orders-1'" not in broker.logged(), "and allow orders-1"
         (kept,) = json.loads(cli("acl", "list", "--principal", "user:writer", "-o", "json"))
         assert (kept["resource"], kept["pattern"]) == ("orders-", "prefixed")

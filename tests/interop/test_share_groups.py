@@ -9,9 +9,10 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 from tests.conformance.encrypted import encryption
 from tests.conformance.member import listed
 from tests.conformance.sharing import ACCEPT, Sharer, configure
-from tests.conformance.transactional import Transactional, until
+from tests.conformance.transactional import Transactional
 from tests.interop.programs import CLIENTS
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -24,9 +25,8 @@ def login(tmp_path_factory):
         tmp_path_factory.mktemp("broker"),
         settings={"group.share.heartbeat.interval.ms": 500},
         extra={"storage": encryption()},
-    ) as broker:
+    ).unharmed() as broker:
         yield broker.connection()
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 @pytest.fixture

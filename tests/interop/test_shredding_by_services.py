@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +10,10 @@ import pytest
 
 from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
-from tests.conformance.process import metric
 from tests.interop.test_encrypted_by_services import kms_section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.kms import MotoServer, ScriptedKey, ScriptedKms
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
@@ -26,18 +25,7 @@ def broker(tmp_path: Path) -> Iterator[ShippedBroker]:
     """Not started, without `storage`; it must log no traceback."""
     made = ShippedBroker(tmp_path / "one")
     yield made
-    if made.running:
-        assert made.stop() == 0, made.tail()
-    log = made.log.read_text(errors="replace") if made.log.exists() else ""
-    assert "Traceback" not in log, made.tail()
-
-
-def until(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "never"
-        time.sleep(0.2)
-    return found
+    made.end()
 
 
 def certificates(keys: KeysCommand) -> list[dict[str, Any]]:
@@ -67,7 +55,7 @@ def test_a_denied_destruction_is_in_nobodys_way_and_ends_with_the_denial(
         running = keys.web.get("/v1/keys").json["running"]
         assert (running["topic"], running["step"]) == ("gone", "rewrapped")
         assert "ScheduleKeyDeletion" in running["problem"] and "AccessDeniedException" in running["problem"]
-        assert metric(broker, "rivven_erasures_waiting") == 1
+        assert broker.metric("rivven_erasures_waiting") == 1
         for work in ("rotate", "rewrap", "signing/erasure/rotate", "reencrypt"):
             body = {"topic": "kept"} if work == "reencrypt" else {}
             assert keys.web.post(f"/v1/keys/{work}", body).status in (200, 201, 202), work
@@ -81,7 +69,7 @@ def test_a_denied_destruction_is_in_nobodys_way_and_ends_with_the_denial(
         [made] = until(lambda: certificates(keys))
         assert (made["topic"], made["state"]) == ("gone", "pending")
         until(lambda: keys.web.get("/v1/keys").json["running"] is None)  # the certificate is there before
-        assert metric(broker, "rivven_erasures_waiting") == 0
+        assert broker.metric("rivven_erasures_waiting") == 0
         keys("shred", "--topic", "next", "--yes")
         assert len(use.read("kept")) == 5
 
@@ -137,7 +125,7 @@ def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
         assert first["state"] == "pending"
         [entry] = certificates(keys)
         assert (entry["completed_by"], entry["problem"]) == ("", "")
-        assert metric(broker, "rivven_erasures_pending") == 1
+        assert broker.metric("rivven_erasures_pending") == 1
 
         owner.cancel_key_deletion(KeyId=kek.rpartition("/")[2])
         broker.restart()
@@ -145,7 +133,7 @@ def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
             lambda: [certificate["problem"] for certificate in certificates(keys) if certificate["problem"]]
         )
         assert kek in problem and "called off" in problem
-        assert metric(broker, "rivven_erasures_called_off") == 1
+        assert broker.metric("rivven_erasures_called_off") == 1
 
         moto.forget()
         alias()
@@ -160,4 +148,4 @@ def test_a_pending_certificate_is_completed_once_the_keys_are_gone(
         shown = keys.json("verify-certificate", "second.json", "--public-key", "public.pem")
         assert shown["valid"] and shown["topic"]["name"] == "gone"
         assert all(key["destroyed"] for key in shown["key_encryption_keys"])
-        until(lambda: metric(broker, "rivven_erasures_pending") == 0)
+        until(lambda: broker.metric("rivven_erasures_pending") == 0)

@@ -19,6 +19,7 @@ import pytest
 from rivven.testing import Broker, BrokerFailed, server
 from rivven.testing.plugin import MARK
 from tests.architecture.source import ROOT
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -195,10 +196,7 @@ def test_a_broker_ends_with_who_started_it_however_that_was(tmp_path: Path) -> N
         check=False,
     )
     assert killed.returncode == -signal.SIGKILL
-    deadline = time.monotonic() + 30
-    while list(tmp_path.iterdir()):
-        assert time.monotonic() < deadline, "the broker and its files are still there"
-        time.sleep(0.02)
+    until(lambda: not list(tmp_path.iterdir()), 30)  # The broker and its files go.
     host, port = killed.stdout.split(":")
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((host, int(port)), 5)

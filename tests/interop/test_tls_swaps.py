@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -71,14 +70,8 @@ class Swapped:
         self.picked_up_s.append(time.monotonic() - began)
         return self.leaf
 
-    def metric(self, start: str) -> float:
-        host, port = self.broker.metrics_address()
-        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=10) as answer:
-            page: str = answer.read().decode()
-        return float(next(line for line in page.splitlines() if line.startswith(start)).rpartition(" ")[2])
-
     def accepted(self, listener: str) -> float:
-        return self.metric(f'rivven_connections_accepted_total{{listener="{listener}"}}')
+        return self.broker.metric(f'rivven_connections_accepted_total{{listener="{listener}"}}')
 
 
 @pytest.fixture
@@ -124,7 +117,7 @@ def test_nobody_notices(swapped: Swapped, tmp_path: Path) -> None:
         + ("" if java is not None else f"; no Java: {why}")
     )
     assert picked_up[-1] <= PICKED_UP_S
-    assert swapped.metric('rivven_tls_reloads_total{outcome="success",section="server.tls"}') >= SWAPS
-    assert swapped.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}') == 0
+    assert swapped.broker.metric('rivven_tls_reloads_total{outcome="success",section="server.tls"}') >= SWAPS
+    assert swapped.broker.metric('rivven_tls_reloads_total{outcome="failure",section="server.tls"}') == 0
     if java is None:
         pytest.skip(f"done without the Java client: {why}")

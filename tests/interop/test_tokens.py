@@ -49,13 +49,10 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
         settings={"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 0},
         extra={"listeners": [listener]},
     )
-    with made:
+    with made.unharmed():
         yield made
-        assert made.running, f"the broker died: {made.tail()}"
-        assert made.stop() == 0, made.tail()
     said = {str(file): file.read_bytes() for file in made.data.rglob("*") if file.is_file()}
     said["log"] = made.log.read_bytes()
-    assert b"Traceback" not in said["log"], made.tail()
     assert Tokens.secrets, "the control: tokens were made"
     assert leaks(Tokens.secrets, said) == []
 

@@ -7,7 +7,6 @@ zombie must fail to commit. The topic's name is also the transactional id and th
 import shutil
 import subprocess
 from functools import partial
-from urllib.request import urlopen
 
 import aiokafka
 import confluent_kafka as confluent
@@ -28,9 +27,9 @@ from tests.shipped.trail import wait_for
 
 @pytest.fixture(scope="module")
 def encrypted(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("broker"), extra={"storage": encryption()}) as broker:
+    broker = ShippedBroker(tmp_path_factory.mktemp("broker"), extra={"storage": encryption()})
+    with broker.unharmed():
         yield broker
-    assert "Traceback" not in broker.logged(), broker.tail()
 
 
 @pytest.fixture
@@ -215,8 +214,7 @@ def test_our_own_command(encrypted, login, wire, topic, tmp_path):
     viewer = Cli(login.as_user(user), encrypted.admin_url(), tmp_path / "viewer")
     assert [(row["id"], row["state"]) for row in admin.json("transaction", "list")] == [(name, "Ongoing")]
     assert f"{topic}-0" in admin("transaction", "describe", name).stdout
-    with urlopen("http://{}:{}/metrics".format(*encrypted.metrics_address())) as metrics:
-        assert b"\nrivven_transactions_open 1" in metrics.read()
+    assert encrypted.metric("rivven_transactions_open") == 1
     assert viewer.json("transaction", "list") == []
     wire.allow(user.user, Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, name)
     assert viewer.json("transaction", "describe", name)["partitions"] == {}

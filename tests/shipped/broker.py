@@ -14,15 +14,18 @@ import functools
 import io
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
 import tarfile
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import yaml
 
@@ -30,6 +33,7 @@ from tests.shipped.command import RIVVEN, Process, execute, spawn
 from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.ports import free_port
+from tests.shipped.waiting import until
 
 ADMIN = "admin"
 START_SECONDS_MAX = 30.0  # the budget is half a second; CI machines are shared
@@ -109,6 +113,16 @@ class ShippedBroker:
         """Where /metrics, /healthz and /readyz are."""
         return _host_port(self.ready["metrics"])
 
+    def metrics(self) -> str:
+        with urlopen(f"http://{self.ready['metrics']}/metrics", timeout=10) as answer:
+            return answer.read().decode()
+
+    def metric(self, name: str) -> float:
+        """The sum of the series of that name. The name may go on with labels, or the first part of them."""
+        found = re.findall(rf"^{re.escape(name)}(?!\w)(?:.*}})? (\S+)$", self.metrics(), re.MULTILINE)
+        assert found, f"there is no metric {name}"
+        return sum(map(float, found))
+
     def admin_url(self) -> str:
         """The Admin API."""
         return f"https://localhost:{_host_port(self.ready['admin'])[1]}"
@@ -179,6 +193,23 @@ class ShippedBroker:
     def tail(self, characters: int = 6000) -> str:
         """The end of the broker's log, for messages of failed tests."""
         return self.logged()[-characters:]
+
+    def until(self, condition, seconds=60):
+        return until(condition, seconds, self.tail)
+
+    def end(self) -> None:
+        """Stop it if it runs. It must end cleanly, and must not have logged a traceback."""
+        if self.running:
+            assert self.stop() == 0, self.tail()
+        assert "Traceback" not in self.logged(), self.tail()
+
+    @contextmanager
+    def unharmed(self) -> Iterator[ShippedBroker]:
+        """Start it. It must survive the block, and then `end` well."""
+        with self:
+            yield self
+            assert self.running, f"the broker died: {self.tail()}"
+            self.end()
 
     def __enter__(self) -> ShippedBroker:
         return self.start()

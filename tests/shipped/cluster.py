@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import os
 import sys
-import time
 from contextlib import suppress
 from dataclasses import replace
 
@@ -19,6 +18,7 @@ from tests.conformance.client import Client, fresh
 from tests.conformance.wire import TIMEOUT_S
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
+from tests.shipped.waiting import until
 
 WAIT_SECONDS_MAX = 60
 ATTEMPTS_MAX = 3
@@ -166,11 +166,7 @@ class ShippedCluster:
 
     def until(self, condition, what=""):
         """Wait for a true result, and return it."""
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while not (result := condition()):
-            assert time.monotonic() < deadline, f"waited in vain for {what or condition}{self.tail()}"
-            time.sleep(0.1)
-        return result
+        return until(condition, WAIT_SECONDS_MAX, lambda: f"{what or condition}{self.tail()}")
 
     def metadata(self, via=None):
         with self.client(via) as client:

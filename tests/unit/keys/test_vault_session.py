@@ -18,6 +18,7 @@ from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.vault_session import VaultSession, renewal_delay
 from tests.shipped.pki import make_pki
 from tests.shipped.transit import POD, ROLE, ROOT_TOKEN, Token, TransitServer
+from tests.shipped.waiting import until
 from tests.unit.keys.clock import HandClock
 
 KEY = "transit/keys/rivven"
@@ -58,13 +59,6 @@ def connect(
 
 
 Connect = Callable[..., VaultSession]
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, f"in vain: {what}"
-        time.sleep(0.01)
 
 
 @pytest.mark.parametrize("method", ["token", "approle", "kubernetes"])
@@ -190,7 +184,7 @@ def test_a_token_is_renewed_before_it_ends(server: TransitServer, connect: Conne
     session = connect()
     session.get(KEY)
     begun = time.monotonic()
-    until(lambda: time.monotonic() - begun > 3.5, "more than its lease")
+    until(lambda: time.monotonic() - begun > 3.5, WAIT_SECONDS_MAX)  # more than its lease
     assert server.asked("renew-self")
     assert session.get(KEY)["latest_version"] == 1
 
@@ -202,7 +196,7 @@ def test_a_login_that_cannot_be_renewed_is_made_anew(
     server.granted = Token(lease=2, grace=60)
     session = connect(method)
     session.get(KEY)
-    until(lambda: len(server.asked("/login")) >= 2, "a second login")
+    until(lambda: len(server.asked("/login")) >= 2, WAIT_SECONDS_MAX)  # a second login
     assert not server.asked("renew-self")
     assert session.get(KEY)["latest_version"] == 1
 
@@ -211,7 +205,7 @@ def test_a_lease_that_shrinks_means_a_new_login(server: TransitServer, connect: 
     server.granted = Token(lease=2, grace=60, renewable=True)
     connect("approle").get(KEY)
     server.fault("renew-self", 200, {"auth": {"lease_duration": 1, "renewable": True}})
-    until(lambda: len(server.asked("/login")) >= 2, "a second login")
+    until(lambda: len(server.asked("/login")) >= 2, WAIT_SECONDS_MAX)  # a second login
     assert server.asked("renew-self")
 
 
@@ -221,7 +215,7 @@ def test_a_renewal_that_fails_is_tried_again(
     server.tokens[ROOT_TOKEN] = Token(lease=2, grace=60, renewable=True)
     connect().get(KEY)
     server.fault("renew-self", 503, {"errors": [f"sealed {ROOT_TOKEN}"]}, times=1)
-    until(lambda: len(server.asked("renew-self")) >= 2, "another renewal")
+    until(lambda: len(server.asked("renew-self")) >= 2, WAIT_SECONDS_MAX)  # another renewal
     assert "could not be renewed" in caplog.text
     assert not leaks([ROOT_TOKEN], {"log": caplog.text})
 
