@@ -19,6 +19,8 @@ from hypothesis import settings
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
+from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.pki import Pki, make_pki
 
 # No test is about speed (benches/ is), and machines are shared. Only runs with long seeds try new examples,
 # so that one commit always gets the same verdict from CI.
@@ -151,3 +153,15 @@ def no_collection():
     gc.disable()
     yield
     gc.enable()
+
+
+@pytest.fixture(scope="module")
+def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
+    """Both certificates end in two days."""
+    return make_pki(tmp_path_factory.mktemp("pki"))
+
+
+@pytest.fixture(scope="module")
+def issuer(pki: Pki) -> Iterator[ScriptedIssuer]:
+    with ScriptedIssuer(pki) as issuer:
+        yield issuer

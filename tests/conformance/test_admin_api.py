@@ -29,11 +29,6 @@ READ_ONLY = ["/v1/cluster", "/v1/listeners", "/v1/tls/certificates", "/metrics"]
 
 
 @pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> ClientAuthority:
-    return ClientAuthority(tmp_path_factory.mktemp("clients") / "pki")
-
-
-@pytest.fixture(scope="module")
 def extra(tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority) -> dict[str, object]:
     """Certificates are welcome on the Admin API, and on no other listener."""
     pki = tmp_path_factory.getbasetemp() / "admin-api"

@@ -291,10 +291,7 @@ def test_a_start_that_waits_for_its_provider_can_be_stopped(broker: ShippedBroke
     broker.change(storage=encryption(key_source="kms", kms=kms | credentials))
     broker.admin = Account("admin", "unused")  # no first credential can be made without keys
     broker.spawn()
-    deadline = time.monotonic() + 20
-    while "no keys yet, trying again" not in broker.tail() and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert "no keys yet, trying again" in broker.logged()
+    broker.until(lambda: "no keys yet, trying again" in broker.tail(), 20)
     begun = time.monotonic()
     broker.signal(signal.SIGTERM)
     assert broker.wait() == 0

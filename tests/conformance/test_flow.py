@@ -20,6 +20,7 @@ from tests.conformance.wire import Closed, frame
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 from tests.shipped.running_time import running_time
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.no_fork  # These tests measure memory.
 
@@ -63,14 +64,8 @@ def memory_in_use(broker: ShippedBroker) -> dict[str, float]:
 
 
 def wait_until_all_given_back(broker: ShippedBroker) -> None:
-    deadline = time.monotonic() + 10
-    while True:
-        used = memory_in_use(broker)
-        assert used, "the budgets are not in /metrics"
-        if not any(used.values()):
-            return
-        assert time.monotonic() < deadline, used
-        time.sleep(0.05)
+    assert memory_in_use(broker), "the budgets are not in /metrics"
+    until(lambda: set(memory_in_use(broker).values()) == {0}, 10, lambda: memory_in_use(broker))
 
 
 # -- order ---------------------------------------------------------------------------------------------------

@@ -47,13 +47,7 @@ def broker(
     tmp_path_factory: pytest.TempPathFactory, authority: ClientAuthority, denied: Path, static: ClientFiles
 ) -> Iterator[ShippedBroker]:
     directory = tmp_path_factory.mktemp("broker")
-    pki = directory / "pki"
-    tls = {
-        "cert_path": str(pki / "server.crt"),
-        "key_path": str(pki / "server.key"),
-        "ca_path": str(authority.ca),
-        "client_auth": "required",
-    }
+    tls = authority.required_by(directory)
     extra = {
         "listeners": [
             {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},

@@ -31,16 +31,9 @@ from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused, Wire
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer, SigningKey
-from tests.shipped.pki import make_pki
 from tests.shipped.running_time import running_time
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(scope="module")
-def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]:
-    with ScriptedIssuer(make_pki(tmp_path_factory.mktemp("issuer"))) as issuer:
-        yield issuer
 
 
 @pytest.fixture(scope="module")

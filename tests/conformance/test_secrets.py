@@ -29,7 +29,6 @@ from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.issuer import ScriptedIssuer
-from tests.shipped.pki import make_pki
 
 pytestmark = [pytest.mark.slow, pytest.mark.no_fork]
 
@@ -53,12 +52,6 @@ class Gathered:
     def hear(self, name: str, said: str | bytes) -> None:
         text = said.encode() if isinstance(said, str) else said
         self.outputs[name] = self.outputs.get(name, b"") + text
-
-
-@pytest.fixture(scope="module")
-def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]:
-    with ScriptedIssuer(make_pki(tmp_path_factory.mktemp("idp"))) as issuer:
-        yield issuer
 
 
 @pytest.fixture(scope="module")

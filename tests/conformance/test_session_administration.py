@@ -104,10 +104,7 @@ def test_what_is_known_of_a_session(
         assert one["expires_at_ms"] is None, "a password does not expire"
         [other] = sessions_of(api, "x509:shop")
         assert (other["mechanism"], other["credential"]) == ("MTLS", "certificate")
-    deadline = time.monotonic() + 5
-    while sessions_of(api, user.user) and time.monotonic() < deadline:
-        time.sleep(0.02)
-    assert sessions_of(api, user.user) == []
+    broker.until(lambda: not sessions_of(api, user.user), 5)
 
 
 @pytest.mark.parametrize("kind", KINDS)

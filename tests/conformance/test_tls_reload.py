@@ -215,10 +215,9 @@ def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what
     log.wait_for("admin.tls")
     for port in world.ports():
         assert served_by(port) == leaf.der
-    deadline = time.monotonic() + PICKED_UP_S
-    while world.broker.metric('rivven_tls_refused{section="server.tls"}') != 1:  # each section for itself
-        assert time.monotonic() < deadline, world.broker.tail()
-        time.sleep(0.05)
+    world.broker.until(
+        lambda: world.broker.metric('rivven_tls_refused{section="server.tls"}') == 1, PICKED_UP_S
+    )
     refused = wait_for(
         world.broker, lambda item: item["action"] == "reload" and reason in str(item["reason"])
     )

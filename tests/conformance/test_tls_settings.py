@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import time
 from pathlib import Path
 
 import pytest
@@ -91,16 +90,11 @@ def test_everything_a_section_can_say(own_directory: Path) -> None:
             (tls / "password").write_text(PASSWORDS[1])
             (tls / "leaf.crt").write_bytes(renewed.pem)
             os.replace(tls / "new", tls / "leaf.key")
-            deadline = time.monotonic() + 10
-            while served_by(port) != renewed.der:
-                assert time.monotonic() < deadline, broker.tail()
-                time.sleep(0.05)
+            broker.until(lambda: served_by(port) == renewed.der, 10)
             assert client.metadata().brokers
             named = root.issue()
             named.write(tls, "named")
-            while served_by(port, "b1.kafka.example") != named.der:
-                assert time.monotonic() < deadline + 10, broker.tail()
-                time.sleep(0.05)
+            broker.until(lambda: served_by(port, "b1.kafka.example") == named.der, 10)
             assert served_by(port) == renewed.der, "each for itself"
             assert client.metadata().brokers
     text = broker.log.read_text()

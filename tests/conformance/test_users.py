@@ -25,7 +25,7 @@ from tests.conformance.process import LogTail
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.connection import Account
+from tests.shipped.connection import Account, argon2_hash
 from tests.shipped.running_time import running_time
 
 pytestmark = pytest.mark.slow
@@ -43,12 +43,6 @@ DISABLED = Account("disabled", "Dis-abled 55")
 def scram_hash(password: str, iterations: int = 4096) -> str:
     verifier = derive_verifier(ScramMechanism.SCRAM_SHA_256, password, b"salt" * 8, iterations)
     return format_verifier(verifier)
-
-
-def argon2_hash(password: str) -> str:
-    from argon2.low_level import Type, hash_secret
-
-    return hash_secret(password.encode(), b"salt" * 4, 1, 1024, 1, 32, Type.ID).decode()
 
 
 def user_lines(**users: str) -> str:

@@ -23,14 +23,8 @@ from tests.conformance.web import Web, web_of
 from tests.console.visitor import Visitor
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.connection import Account
 from tests.shipped.dev import DevBroker
-
-
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory):
-    return ClientAuthority(tmp_path_factory.mktemp("clients"))
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ import socket
 import ssl
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -34,10 +34,6 @@ PICKED_UP_SECONDS = 10.0
 
 def scripts(heading: str) -> list[str]:
     return [text for language, text in blocks(PAGE, heading) if language == "sh"]
-
-
-def within(seconds: float, done: Callable[[], bool], what: str) -> None:
-    until(lambda: done(), seconds, lambda: what)
 
 
 @pytest.fixture
@@ -128,7 +124,7 @@ def test_rotate_a_server_certificate(operator: Operator) -> None:
         client.close()
         return client.shown != before.shown
 
-    within(PICKED_UP_SECONDS, is_new, operator.tail())
+    until(is_new, PICKED_UP_SECONDS, operator.tail)
     assert before.works(), "the connection from before stays"
     before.close()
     if shutil.which("openssl") is None:

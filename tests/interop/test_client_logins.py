@@ -18,18 +18,11 @@ from rivven_client import TLS, Admin, NotAllowed, Producer, ProfileError, Resili
 from rivven_client.credentials import profile_for
 from rivven_client.security import Rule
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.issuer import ScriptedIssuer, SigningKey
-from tests.shipped.pki import make_pki
+from tests.shipped.issuer import ScriptedIssuer
 
 pytestmark = pytest.mark.slow
 
 MECHANISMS = ["SCRAM-SHA-256", "PLAIN", "OAUTHBEARER"]
-
-
-@pytest.fixture(scope="module")
-def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptedIssuer]:
-    with ScriptedIssuer(make_pki(tmp_path_factory.mktemp("issuer")), SigningKey()) as running:
-        yield running
 
 
 @pytest.fixture(scope="module")

@@ -147,9 +147,7 @@ def test_an_outage_at_the_start_is_waited_for(broker: ShippedBroker, service: Se
     assert broker.stop() == 0
     with service.relay.outage():
         broker.spawn()
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while "no keys yet, trying again" not in broker.tail() and time.monotonic() < deadline:
-            time.sleep(0.05)
+        broker.until(lambda: "no keys yet, trying again" in broker.tail(), WAIT_SECONDS_MAX)
     broker.wait_until_ready()
     assert len(use.read("t")) == 5
 

@@ -24,19 +24,13 @@ from tests.interop.programs import JavaPrograms
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.connection import Account, Connection
+from tests.shipped.connection import Account, Connection, argon2_hash
 
 OF_FILE = Account("argon", "Canary-of-file 42!")
 STORED = Account("stored", "Canary-of-store 42!")
 DISABLED = Account("disabled", "Canary-disabled 42!")
 WRONG = "Canary-of-guess 42!"
 COUNT = 20
-
-
-def argon2_hash(password: str) -> str:
-    from argon2.low_level import Type, hash_secret
-
-    return hash_secret(password.encode(), b"salt" * 4, 1, 1024, 1, 32, Type.ID).decode()
 
 
 @pytest.fixture(scope="module")

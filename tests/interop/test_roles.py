@@ -13,19 +13,15 @@ from confluent_kafka.admin import (
     AclBinding,
     AclOperation,
     AclPermissionType,
-    AdminClient,
-    NewTopic,
     ResourcePatternType,
     ResourceType,
-    ScramCredentialInfo,
-    ScramMechanism,
-    UserScramCredentialUpsertion,
 )
 
 from tests.conformance.client import Client
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.interop.logs import assert_logs
+from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
@@ -53,11 +49,9 @@ class World:
 
     def open(self) -> None:
         self.broker.start()
-        self.admin = AdminClient(self.broker.connection().librdkafka())
-        for future in self.admin.create_topics(
-            [NewTopic("orders-1", 1, 1), NewTopic("invoices", 1, 1)]
-        ).values():
-            future.result(WAIT)
+        self.reference = Reference(self.broker.connection())
+        self.reference.create_topic("orders-1")
+        self.reference.create_topic("invoices")
 
     def write(self, text: str) -> None:
         """Replace the roles file as editors do: whole, by rename."""
@@ -66,13 +60,7 @@ class World:
         new.replace(self.roles)
 
     def user(self, name: str) -> Account:
-        scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
-        made = self.admin.alter_user_scram_credentials(
-            [UserScramCredentialUpsertion(name, scram, PASSWORD.encode())]
-        )
-        for future in made.values():
-            future.result(WAIT)
-        return Account(name, PASSWORD)
+        return self.reference.create_user(name, PASSWORD)
 
     def cli(self, *words: str, account: Account | None = None, status: int = 0) -> str:
         """Run the command as the administrator unless said otherwise; its output."""
@@ -360,9 +348,9 @@ def test_a_grant_of_an_acl_written_by_a_stock_client(world: World) -> None:
         )
 
     for principal in ("Group:staff", "Role:consumer"):
-        for future in world.admin.create_acls([binding(principal)]).values():
+        for future in world.reference.admin.create_acls([binding(principal)]).values():
             future.result(WAIT)
     for principal in ("Group:*", "group:staff", "Host:x"):
-        for future in world.admin.create_acls([binding(principal)]).values():
+        for future in world.reference.admin.create_acls([binding(principal)]).values():
             with pytest.raises(KafkaException):
                 future.result(WAIT)

@@ -11,19 +11,12 @@ from typing import Any
 import pytest
 from confluent_kafka import KafkaError, Producer
 from confluent_kafka.admin import (
-    AclBinding,
     AclOperation,
-    AclPermissionType,
-    AdminClient,
-    NewTopic,
-    ResourcePatternType,
     ResourceType,
-    ScramCredentialInfo,
-    ScramMechanism,
-    UserScramCredentialUpsertion,
 )
 
 from tests.interop.logs import assert_logs
+from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
@@ -53,28 +46,12 @@ def broker(tmp_path_factory: pytest.TempPathFactory, policies: Path) -> Iterator
         "shadow": {"authorizers": ["cedar"], "cedar": {"policy_dir": str(policies)}},
     }
     with ShippedBroker(tmp_path_factory.mktemp("broker"), extra={"authorization": authorization}) as broker:
-        admin = AdminClient(broker.connection().librdkafka())
-        scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
-        upsertion = UserScramCredentialUpsertion(WRITER.user, scram, WRITER.password.encode())
-        rules = [
-            AclBinding(
-                ResourceType.TOPIC,
-                name,
-                ResourcePatternType.LITERAL,
-                "User:writer",
-                "*",
-                AclOperation.WRITE,
-                AclPermissionType.ALLOW,
-            )
-            for name in ("mine", "theirs")
-        ]
-        for futures in (
-            admin.alter_user_scram_credentials([upsertion]),
-            admin.create_topics([NewTopic(name, 1, 1) for name in ("mine", "theirs", "new")]),
-            admin.create_acls(rules),
-        ):
-            for future in futures.values():
-                future.result(WAIT)
+        admin = Reference(broker.connection())
+        admin.create_user(WRITER.user, WRITER.password)
+        for name in ("mine", "theirs", "new"):
+            admin.create_topic(name)
+        for name in ("mine", "theirs"):
+            admin.allow(WRITER.user, AclOperation.WRITE, ResourceType.TOPIC, name)
         yield broker
 
 
@@ -107,9 +84,7 @@ def test_answers_stay_and_differences_are_counted_logged_and_audited(broker: Shi
     assert error is not None
     assert error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED, "nor when it would allow"
     deadline = time.monotonic() + WAIT
-    while not {"same", "would_deny", "would_allow"} <= set(compared(broker)):
-        assert time.monotonic() < deadline, (compared(broker), broker.tail())
-        time.sleep(0.05)
+    broker.until(lambda: {"same", "would_deny", "would_allow"} <= set(compared(broker)), WAIT)
     assert_logs(broker, "the candidate would deny")
     assert_logs(broker, "policy new")
     events: list[dict[str, Any]] = []
@@ -175,9 +150,7 @@ def test_roles_and_super_users_of_the_candidate_are_its_own(tmp_path: Path) -> N
         "shadow": {"authorizers": ["rbac"], "super_users": ["User:nobody"], "rbac": {"file": str(roles)}},
     }
     with ShippedBroker(tmp_path / "broker", extra={"authorization": authorization}) as broker:
-        admin = AdminClient(broker.connection().librdkafka())
-        for future in admin.create_topics([NewTopic("mine", 1, 1)]).values():
-            future.result(WAIT)
+        Reference(broker.connection()).create_topic("mine")
         broker.until(lambda: "would_deny" in compared(broker), WAIT)
         assert_logs(broker, "no rbac rule allows it")
 
@@ -188,13 +161,10 @@ def test_access_rules_are_tried_as_the_command_lists_them(tmp_path: Path) -> Non
     rules.write_text("[]")
     authorization = {"super_users": ["User:admin"], "shadow": {"acl": {"file": str(rules)}}}
     with ShippedBroker(tmp_path / "broker", extra={"authorization": authorization}) as broker:
-        admin = AdminClient(broker.connection().librdkafka())
-        scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
-        upsertion = UserScramCredentialUpsertion(WRITER.user, scram, WRITER.password.encode())
-        topics = [NewTopic(name, 1, 1) for name in ("orders-1", "orders-2", "other")]
-        for futures in (admin.alter_user_scram_credentials([upsertion]), admin.create_topics(topics)):
-            for future in futures.values():
-                future.result(WAIT)
+        admin = Reference(broker.connection())
+        admin.create_user(WRITER.user, WRITER.password)
+        for name in ("orders-1", "orders-2", "other"):
+            admin.create_topic(name)
         properties = broker.connection().librdkafka_file(tmp_path / "admin")
 
         def cli(*words: str) -> str:

@@ -146,3 +146,9 @@ def _write_private(path: Path, text: str) -> Path:
     path.touch(mode=0o600)
     path.write_text(text)
     return path
+
+
+def argon2_hash(password: str) -> str:
+    from argon2.low_level import Type, hash_secret
+
+    return hash_secret(password.encode(), b"salt" * 4, 1, 1024, 1, 32, Type.ID).decode()

@@ -17,9 +17,9 @@ _CHUNK_BYTES = 1 << 16
 
 
 @contextmanager
-def small_ext4(target: Path, mebibytes: int) -> Iterator[Path]:
+def small_ext4(target: Path, mebibytes: int, image: Path | None = None) -> Iterator[Path]:
     """An ext4 of this size at `target`, none of it kept back for root."""
-    image = target.with_name(f"{target.name}.img")
+    image = image or target.with_name(f"{target.name}.img")
     with image.open("wb") as file:
         file.truncate(mebibytes << 20)
     _run("mkfs.ext4", "-q", "-F", "-m", "0", str(image))
@@ -32,14 +32,11 @@ def small_ext4(target: Path, mebibytes: int) -> Iterator[Path]:
 def failing_ext4(target: Path, mebibytes: int) -> Iterator[Path]:
     """An ext4 at `target` whose device can store only half of what it says: then writing back fails."""
     place = target.with_name(f"{target.name}-place")
-    with _mounted(place, "-t", "tmpfs", "-o", f"size={mebibytes // 2}m", "tmpfs"):
-        image = place / "image"
-        with image.open("wb") as file:
-            file.truncate(mebibytes << 20)
-        _run("mkfs.ext4", "-q", "-F", "-m", "0", str(image))
-        with _mounted(target, "-o", "loop", str(image)):
-            shutil.rmtree(target / "lost+found")
-            yield target
+    with (
+        _mounted(place, "-t", "tmpfs", "-o", f"size={mebibytes // 2}m", "tmpfs"),
+        small_ext4(target, mebibytes, place / "image"),
+    ):
+        yield target
 
 
 @contextmanager

@@ -12,7 +12,6 @@ import os
 import random
 from collections import Counter
 from collections.abc import Coroutine
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -25,33 +24,19 @@ from rivven.keys.key_store import open_key_store
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.only_sealed import SealedSurvey
 from rivven.log.reencryption import Reencryptor
-from rivven.log.reencryption_jobs import copy_part
-from rivven.log.rewriting import Source, Target
 from rivven.log.sealed_traces import Traces, traces_of
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven_keys.provider import KeyContext
 from tests.unit.clock import ManualClock
 from tests.unit.keys.key_world import InlineThreads
 from tests.unit.keys.scripted_provider import ScriptedProvider
-from tests.unit.log.harness import TOPIC, Broker, batch_of
+from tests.unit.log.harness import TOPIC, Broker, Copying, batch_of
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "300")) // 3
 LIVES = 6
 STEPS = 12
 PLAIN = TopicConfig(segment_bytes=700, index_interval_bytes=0)
 SEALED = replace(PLAIN, encryption_enabled=True)
-
-
-class _Copying:
-    """The job of the worker process, here."""
-
-    def __init__(self, files: CrashFiles) -> None:
-        self._files = files
-
-    async def run(self, name: str, *args: Any) -> Any:
-        assert name == "reencrypt_part"
-        source, position, target, written, _ = args
-        return copy_part(self._files, Source(*source), position, Target(*target), written, 400)
 
 
 class Site:
@@ -101,7 +86,7 @@ class Life:
             logs=lambda: [self.broker.log],
             keys=self.keys,
             claims=set(),
-            workers=_Copying(files),
+            workers=Copying(files, 400),
             clock=self.broker.clock,
             bytes_per_second=1 << 40,
         )
@@ -155,15 +140,6 @@ class Life:
                 self.broker.settle()
                 site.promised.append(bytes(site.perhaps.pop()))
 
-    def end(self) -> None:
-        """As kill -9 does: nothing of the process goes on."""
-        loop = self.broker.loop
-        for task in asyncio.all_tasks(loop):
-            task.cancel()
-        with suppress(PowerCut):
-            loop.run_until_complete(asyncio.sleep(0))
-        loop.close()
-
 
 def _traces(files: CrashFiles, asked: Any) -> Traces:
     if not files.exists("/data/partitions"):
@@ -193,7 +169,7 @@ def live(site: Site, life_number: int) -> None:
         site.seen["cut"] += 1
     finally:
         if life is not None:
-            life.end()
+            life.broker.kill()
     site.crash()
 
 

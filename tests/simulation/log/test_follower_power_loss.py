@@ -160,20 +160,7 @@ def simulate(seeds: range) -> Counter[str]:
     seen: Counter[str] = Counter()
     for seed in seeds:
         follower = Follower(seed, seen)
-        try:
-            follower.open()
-            for _ in range(4):
-                try:
-                    follower.live()
-                except PowerCut:
-                    follower.crash()
-                follower.reopen()
-            follower.assert_undamaged()
-        except BaseException:
-            print(f"seed {seed}")
-            raise
-        finally:
-            follower.close()
+        follower.go_through(4, follower.live)
     return seen
 
 

@@ -9,7 +9,6 @@ import os
 
 import pytest
 
-from rivven.testing.files import PowerCut
 from tests.simulation.log.world import World
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "300"))
@@ -49,20 +48,7 @@ def _live(world: World) -> None:
 def simulate(seed: int) -> World:
     """Several lives of one data directory."""
     world = World(seed)
-    try:
-        world.open()
-        for _ in range(LIVES):
-            try:
-                _live(world)
-            except PowerCut:
-                world.crash()
-            world.reopen()
-        world.assert_undamaged()
-    except BaseException:
-        print(f"seed {seed}")
-        raise
-    finally:
-        world.close()
+    world.go_through(LIVES, lambda: _live(world))
     return world
 
 

@@ -6,7 +6,6 @@ that any file needs after any crash would be loss. RIVVEN_SIM_SEEDS sets how man
 
 from __future__ import annotations
 
-import asyncio
 import os
 import random
 from collections.abc import Coroutine
@@ -18,26 +17,13 @@ import pytest
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.reencryption import Reencryptor
-from rivven.log.reencryption_jobs import copy_part
-from rivven.log.rewriting import Source, Target
 from rivven.testing.files import CrashFiles, PowerCut
-from tests.unit.log.harness import TOPIC, Broker, batch_of
+from tests.unit.log.harness import TOPIC, Broker, Copying, batch_of
 from tests.unit.log.reencryption_keys import ReencryptionTestKeys
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "300")) // 10
 PLAIN = TopicConfig(segment_bytes=700, index_interval_bytes=0)
 SEALED = replace(PLAIN, encryption_enabled=True)
-
-
-class _Copying:
-    """The job of the worker process, here."""
-
-    def __init__(self, files: CrashFiles) -> None:
-        self._files = files
-
-    async def run(self, name: str, *args: Any) -> Any:
-        source, position, target, written, _ = args
-        return copy_part(self._files, Source(*source), position, Target(*target), written, 400)
 
 
 class Life:
@@ -51,7 +37,7 @@ class Life:
             logs=lambda: [self.broker.log],
             keys=keys,
             claims=claims,
-            workers=_Copying(files),
+            workers=Copying(files, 400),
             clock=self.broker.clock,
             bytes_per_second=1 << 40,
         )
@@ -69,17 +55,6 @@ class Life:
 
     def run(self, coroutine: Coroutine[Any, Any, object]) -> None:
         self.broker.run(coroutine)
-
-    def end(self) -> None:
-        """As kill -9 does: nothing of the process goes on."""
-        loop = self.broker.loop
-        for task in asyncio.all_tasks(loop):
-            task.cancel()
-        try:
-            loop.run_until_complete(asyncio.sleep(0))
-        except PowerCut:
-            pass
-        loop.close()
 
 
 def recovered(
@@ -123,14 +98,14 @@ def test_power_cut_at_every_operation(before: TopicConfig) -> None:
             assert not keys.asked
         except PowerCut:
             pass
-        life.end()
+        life.broker.kill()
         files.crash(random.Random(f"{before.encryption_enabled} {cut}"))
         life = recovered(files, keys, SEALED, promised)
         finish(life, promised)
         if cut > 1:
             assert key_ids(life) == {keys.newest(TOPIC)}
             assert len(keys.older(TOPIC)) == 0
-        life.end()
+        life.broker.kill()
     assert cut > 30
 
 
@@ -161,9 +136,9 @@ def test_random_lives(seed: int) -> None:
         except PowerCut:
             pass
         files.cut_power_at = None
-        life.end()
+        life.broker.kill()
         files.crash(chance)
         life = recovered(files, keys, config, promised)
         if chance.random() < 0.5:
             finish(life, promised)
-    life.end()
+    life.broker.kill()

@@ -21,7 +21,6 @@ from rivven.log.compactor import Compactor
 from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_records_before
 from rivven.records.batch import parse_header, patch_offset_and_epoch
-from rivven.testing.files import PowerCut
 from tests.simulation.log.world import World
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
@@ -209,21 +208,7 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
             world = Transacting(seed, seen)
             monkeypatch.setattr(compaction_jobs, "OsFiles", lambda files=world.files: files)
             monkeypatch.setattr("rivven.log.aborted.ENTRIES_MAX", world.random.choice((3, 100)))
-            try:
-                world.open()
-                for _ in range(5):
-                    try:
-                        world.live()
-                    except PowerCut:
-                        world.crash()
-                    world.lose_small_files()
-                    world.reopen()
-                world.assert_undamaged()
-            except BaseException:
-                print(f"seed {seed}")
-                raise
-            finally:
-                world.close()
+            world.go_through(5, world.live, world.lose_small_files)
         return +seen
 
     monkeypatch.setattr(asyncio, "to_thread", at_once)

@@ -55,7 +55,7 @@ class World:
     replicated = False
 
     def __init__(self, seed: int, partitions: int = 2) -> None:
-        self.random = random.Random(seed)
+        self.seed, self.random = seed, random.Random(seed)
         self.keys = StaticSegmentKeys(seed, self.random.choice((1, 2)))
         self.sealing = self.random.choice(("never", "always", "always", "at times"))
         self.files = CrashFiles()
@@ -76,6 +76,24 @@ class World:
         )
         self.offline = False
         self.crashes = 0
+
+    def go_through(self, lives, live, between=lambda: None):
+        """Several lives of the data directory, each ended by `live` or by a power cut."""
+        try:
+            self.open()
+            for _ in range(lives):
+                try:
+                    live()
+                except PowerCut:
+                    self.crash()
+                between()
+                self.reopen()
+            self.assert_undamaged()
+        except BaseException:
+            print(f"seed {self.seed}")
+            raise
+        finally:
+            self.close()
 
     def close(self) -> None:
         for task in asyncio.all_tasks(self.loop):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 import pytest
 
 from rivven.core.tasks import Tasks
@@ -12,14 +10,10 @@ from tests.unit.api.clustered import Clustered
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[World]:
-    tasks = Tasks()
-    yield await World(tasks).start()
-    await tasks.cancel_all()
+async def world(tasks: Tasks) -> World:
+    return await World(tasks).start()
 
 
 @pytest.fixture
-async def node(request: pytest.FixtureRequest) -> AsyncIterator[Clustered]:
-    tasks = Tasks()
-    yield await Clustered(tasks, **getattr(request, "param", {})).start()
-    await tasks.cancel_all()
+async def node(request: pytest.FixtureRequest, tasks: Tasks) -> Clustered:
+    return await Clustered(tasks, **getattr(request, "param", {})).start()

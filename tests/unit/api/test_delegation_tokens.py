@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -25,12 +25,10 @@ TOKEN = Credential("token", "abcdefghijkl2345", 1)
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[TokenWorld]:
-    tasks = Tasks()
+async def world(tasks: Tasks) -> TokenWorld:
     made = TokenWorld(tasks)
     await made.metadata.start()
-    yield made
-    await tasks.cancel_all()
+    return made
 
 
 @pytest.fixture

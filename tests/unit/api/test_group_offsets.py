@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -23,10 +22,8 @@ _Group = m.OffsetFetchRequest.OffsetFetchRequestGroup
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[Coordination]:
-    tasks = Tasks()
-    yield await Coordination(tasks).start()
-    await tasks.cancel_all()
+async def world(tasks: Tasks) -> Coordination:
+    return await Coordination(tasks).start()
 
 
 async def fetch(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -17,10 +16,8 @@ NOT_ASKED = -(2**31)
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[Coordination]:
-    tasks = Tasks()
-    yield await Coordination(tasks).start()
-    await tasks.cancel_all()
+async def world(tasks: Tasks) -> Coordination:
+    return await Coordination(tasks).start()
 
 
 # -- FindCoordinator -----------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from rivven.records.compression import CODECS
 from rivven.testing.files import Fault
 from tests.unit.api.requests import context, produce
 from tests.unit.cluster.data_plane import NOW_MS, DataPlane, batch_of
+from tests.unit.waiting import until
 
 
 class Produced:
@@ -52,9 +53,9 @@ class Produced:
         (answer,) = self.answers
         return [entry.error_code for entry in answer.responses[0].partition_responses]
 
-    async def wait(self) -> None:
+    async def wait(self, count: int = 1) -> None:
         for _ in range(2000):
-            if self.answers:
+            if len(self.answers) >= count:
                 return
             await self.plane.settle()
             await asyncio.sleep(0.005)
@@ -107,10 +108,7 @@ async def test_acks_0_refused_in_a_worker_closes_before_the_request_ends(produce
         lambda answer: ended.append(asked.session.closing),
     )
     assert ended == [], "it holds its place until the batch was looked at"
-    for _ in range(2000):
-        if ended:
-            break
-        await asyncio.sleep(0.005)
+    await until(lambda: ended, 10)
     assert "INVALID_RECORD" in ended[0]
 
 
@@ -121,11 +119,7 @@ async def test_what_is_acknowledged_has_its_true_time_and_order(produced: Produc
     for batch in (batch_of(b"a"), batch_of(*large, codec=CODECS["gzip"]), batch_of(b"b", b"c")):
         patch_max_timestamp(batch, -1)
         produced.start(produce("t", batch))
-    for _ in range(2000):
-        await produced.plane.settle()
-        if len(produced.answers) == 3:
-            break
-        await asyncio.sleep(0.005)
+    await produced.wait(3)
     partition = produced.plane.replicas.partitions_of("t")[0]
     found = partition.log.reader.read(0, 1 << 20, partition.high_watermark, at_least_one=True)
     assert found is not None
@@ -178,11 +172,7 @@ async def test_a_batch_that_is_opened_lets_the_next_one_go_on_when_it_is_refused
     produced.start(produce("t", _unreadable(batch_of(b"a", codec=CODECS["gzip"]))))
     produced.start(produce("t", batch_of(b"b", codec=CODECS["zstd"])))
     assert produced.answers == []
-    for _ in range(2000):
-        await produced.plane.settle()
-        if len(produced.answers) == 2:
-            break
-        await asyncio.sleep(0.005)
+    await produced.wait(2)
     entries = [answer.responses[0].partition_responses[0] for answer in produced.answers]
     assert [(entry.error_code, entry.base_offset) for entry in entries] == [(E.INVALID_RECORD, -1), (0, 0)]
 

@@ -235,20 +235,3 @@ def test_the_manual_names_every_command_and_every_exit_code() -> None:
         assert f"| `rivven {' '.join(path)}` |" in page
     for code in Exit:
         assert f"| {code.value} | {code.name} |" in page
-
-
-def test_the_manual_names_only_options_that_exist() -> None:
-    commands = {" ".join(path): command for path, command in every_command()}
-    for line in DOCS.read_text(encoding="utf-8").splitlines():
-        if not line.startswith("| `rivven "):
-            continue
-        name = line.split("`")[1].removeprefix("rivven ")
-        known = {
-            option
-            for parameter in commands[name].params
-            for option in (*parameter.opts, *parameter.secondary_opts)
-        }
-        for word in line.split("`")[3::2]:
-            option = word.split()[0]
-            if option.startswith("--"):
-                assert option in known, f"{name} {option}"

@@ -9,13 +9,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
-from tests.shipped.pki import Pki, make_pki
-
-
-@pytest.fixture(scope="module")
-def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
-    """Both certificates end in two days."""
-    return make_pki(tmp_path_factory.mktemp("pki"))
+from tests.shipped.pki import Pki
 
 
 def test_inspect_for_people(pki: Pki, capsys: pytest.CaptureFixture[str]) -> None:

@@ -78,11 +78,6 @@ ROWS = [
 ]
 
 
-@pytest.fixture(scope="module")
-def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
-    return make_pki(tmp_path_factory.mktemp("client-pki") / "pki")
-
-
 @pytest.fixture
 async def served(pki: Pki) -> AsyncIterator[Served]:
     async with serving(ROWS, pki) as running:

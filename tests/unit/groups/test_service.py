@@ -32,6 +32,7 @@ from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
 from rivven.shards.sharding import shard_of
 from tests.unit.clock import ManualClock
 from tests.unit.groups.store import MemoryStore
+from tests.unit.waiting import until
 
 SHARDS = 4
 SETTINGS = GroupSettings(initial_delay_ms=0, session_min_ms=1, retention_ms=0)
@@ -188,9 +189,7 @@ async def test_a_shard_whose_keys_come_later_is_loaded_then(
         second.committed_offsets("g")
     assert caplog.text.count("cannot load groups") == 1, "the same reason is told once"
     monkeypatch.setattr(store, "read_from", read)
-    async with asyncio.timeout(10):
-        while "are here again" not in caplog.text:  # noqa: ASYNC110 - what the operator sees
-            await asyncio.sleep(0.001)
+    await until(lambda: "are here again" in caplog.text, 10)
     assert before and second.committed_offsets("g") == before
     assert await second.submit(commit("g")) == (ErrorCode.NONE,)
 

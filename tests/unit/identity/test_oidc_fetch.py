@@ -17,11 +17,6 @@ from tests.shipped.issuer import ScriptedIssuer, answer, answer_json
 from tests.shipped.pki import Pki, make_pki
 
 
-@pytest.fixture(scope="module")
-def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
-    return make_pki(tmp_path_factory.mktemp("pki"))
-
-
 @pytest.fixture
 def issuer(pki: Pki) -> Iterator[ScriptedIssuer]:
     with ScriptedIssuer(pki) as issuer:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -24,6 +23,7 @@ from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.unit.identity.test_external_names import NAMES
+from tests.unit.waiting import until
 
 ONE, TWO = "https://localhost:1/one", "https://localhost:1/two"
 SERVER = {"tls": {"cert_path": "c", "key_path": "k", "ca_path": "ca", "client_auth": "required"}}
@@ -154,9 +154,7 @@ async def test_a_session_ends_with_its_issuer_or_when_its_name_becomes_ours(tmp_
     world.revoked["bad"] = "revoked: jwt-id bad"
     assert world.live(TWO, token_id="bad").ended == ["revoked: jwt-id bad"]
     write(path, TWO)
-    async with asyncio.timeout(5):
-        while not gone.ended:  # noqa: ASYNC110 - the watcher looks in its own time
-            await asyncio.sleep(0.01)
+    await until(lambda: gone.ended, 5)
     assert gone.ended == [f"the issuer {ONE} is no longer trusted"]
     assert stays.ended == []
     await world.tasks.cancel_all()
@@ -192,9 +190,7 @@ async def test_a_file_that_cannot_be_used_changes_nothing(
         path.unlink()
     else:
         path.write_text(text)
-    async with asyncio.timeout(5):
-        while "not taken over" not in caplog.text:  # noqa: ASYNC110 - see above
-            await asyncio.sleep(0.01)
+    await until(lambda: "not taken over" in caplog.text, 5)
     assert world.oidc.issuers.names() == [ONE]
     await world.tasks.cancel_all()
 

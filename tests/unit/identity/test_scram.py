@@ -111,35 +111,21 @@ def test_a_disabled_user_is_rejected_as_an_unknown_one_is() -> None:
     assert isinstance(log_in(conversation(directory), "alice", PASSWORD), Authenticated)
 
 
-def test_a_user_disabled_during_the_login_does_not_get_in() -> None:
+CHANGES = {
+    "disabled": lambda directory: directory.change("alice", enabled=False),
+    "removed": lambda directory: directory.delete("alice"),
+    "new password": lambda directory: directory.change("alice", verifiers=(verifier(password="another"),)),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_user_who_is_changed_during_the_login_does_not_get_in(change: str) -> None:
     directory = Directory(("alice", verifier()))
     authenticator = conversation(directory)
     first = scram.client_first("alice", "clientnonce")
     challenge = authenticator.step(first.message, 0)
     assert isinstance(challenge, Challenge)
-    directory.change("alice", enabled=False)
-    final, _ = scram.client_final(SHA_256, PASSWORD, first, scram.parse_server_first(challenge.token, first))
-    assert isinstance(authenticator.step(final, 0), Rejected)
-
-
-def test_a_user_removed_during_the_login_does_not_get_in() -> None:
-    directory = Directory(("alice", verifier()))
-    authenticator = conversation(directory)
-    first = scram.client_first("alice", "clientnonce")
-    challenge = authenticator.step(first.message, 0)
-    assert isinstance(challenge, Challenge)
-    directory.delete("alice")
-    final, _ = scram.client_final(SHA_256, PASSWORD, first, scram.parse_server_first(challenge.token, first))
-    assert isinstance(authenticator.step(final, 0), Rejected)
-
-
-def test_a_password_changed_during_the_login_does_not_let_the_old_one_in() -> None:
-    directory = Directory(("alice", verifier()))
-    authenticator = conversation(directory)
-    first = scram.client_first("alice", "clientnonce")
-    challenge = authenticator.step(first.message, 0)
-    assert isinstance(challenge, Challenge)
-    directory.change("alice", verifiers=(verifier(password="another"),))
+    CHANGES[change](directory)
     final, _ = scram.client_final(SHA_256, PASSWORD, first, scram.parse_server_first(challenge.token, first))
     assert isinstance(authenticator.step(final, 0), Rejected)
 

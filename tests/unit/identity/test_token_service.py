@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-
 import pytest
 
 from rivven.cluster.metadata.token_records import TokenOrigin
@@ -21,12 +19,10 @@ HOST = "10.0.0.1"
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[TokenWorld]:
-    tasks = Tasks()
+async def world(tasks: Tasks) -> TokenWorld:
     made = TokenWorld(tasks)
     await made.metadata.start()
-    yield made
-    await tasks.cancel_all()
+    return made
 
 
 def verify(world: TokenWorld, new: NewToken) -> Authenticated | Rejected:

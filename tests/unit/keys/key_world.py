@@ -125,12 +125,3 @@ def opens(keys: TopicKeys, segment: tuple[SegmentHeader, memoryview]) -> bool:
     read = parse_segment_header(header.encode())
     assert read is not None and frame_intact(frame)
     return b"".join(open_frame(keys.sealer(read), read, 128, frame)) == bytes(batch_of(b"value"))
-
-
-async def until(condition: object) -> None:
-    assert callable(condition)
-    for _ in range(20_000):
-        if condition():
-            return
-        await asyncio.sleep(0.001)
-    raise AssertionError("never")

@@ -16,7 +16,8 @@ from rivven.keys.topic_keys import TopicKeys
 from rivven.log.sealing import KeyUnavailable
 from rivven.testing.files import PowerCut
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable, WrappedKey
-from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, opens, sealed, until
+from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, opens, sealed
+from tests.unit.waiting import until
 
 # -- a provider that fails -----------------------------------------------------------------------------------
 

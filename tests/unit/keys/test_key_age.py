@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 
 import pytest
 
@@ -12,12 +11,7 @@ from rivven.keys import key_age
 from rivven.keys.keks import DAY_MS
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_site import LOGS, Site, states
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - what is waited for is a state
-            await asyncio.sleep(0.001)
+from tests.unit.waiting import until
 
 
 async def test_a_key_that_is_too_old_is_replaced_once(site: Site) -> None:
@@ -94,9 +88,9 @@ async def test_what_was_in_the_way_is_not_in_the_way_for_an_hour(
         site.world.clock.ms = 10**15
         site.fails("rotate")
         following = asyncio.create_task(operations.age.follow())
-        await until(lambda: site.trail.events.count(("rotate", "kek:", "failure")) >= 3)
+        await until(lambda: site.trail.events.count(("rotate", "kek:", "failure")) >= 3, 10)
         site.fails()
-        await until(lambda: states(site) == ["enabled", "enabled"])
+        await until(lambda: states(site) == ["enabled", "enabled"], 10)
         newest = site.world.provider.current_id("")
-        await until(lambda: site.keys.kek_ids() == {newest})
+        await until(lambda: site.keys.kek_ids() == {newest}, 10)
         following.cancel()

@@ -20,7 +20,8 @@ from rivven.log.sealed_traces import Traces
 from rivven.log.sealing import KeyUnavailable
 from rivven.testing.files import Fault, PowerCut
 from rivven_keys.provider import KeyProviderError
-from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, until
+from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World
+from tests.unit.waiting import until
 
 
 def stored_mark(world: World) -> bool:

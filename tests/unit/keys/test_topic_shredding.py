@@ -15,12 +15,11 @@ from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_site import LOGS, ORDERS, Site, states
+from tests.unit.waiting import until
 
 
 async def ended(operations: KeyOperations) -> None:
-    async with asyncio.timeout(10):
-        while operations.running is not None:  # noqa: ASYNC110 - the end of an erasure is a state
-            await asyncio.sleep(0.001)
+    await until(lambda: operations.running is None, 10)
 
 
 class TestShredding:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import marshal
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 from uuid import UUID
 
@@ -16,11 +16,13 @@ from rivven.log.checkpoint import ENDS_NAME, Noted, load_or_begin
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
 from rivven.log.partition_log import PartitionLog
+from rivven.log.reencryption_jobs import copy_part
 from rivven.log.reserve import DiskReserve
+from rivven.log.rewriting import Source, Target
 from rivven.log.sealing import SegmentKeys
 from rivven.log.writer import Appended
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
-from rivven.testing.files import CrashFiles
+from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.threads import StepThreads
 from tests.unit.clock import ManualClock
 
@@ -176,6 +178,14 @@ class Broker:
             offset = result.next_offset
         return found
 
+    def kill(self) -> None:
+        """As kill -9 does: nothing of the process goes on."""
+        for task in asyncio.all_tasks(self.loop):
+            task.cancel()
+        with suppress(PowerCut):
+            self.loop.run_until_complete(asyncio.sleep(0))
+        self.loop.close()
+
     def stop(self, *, clean: bool = True) -> CrashFiles:
         """End the process; returns the disk for the next one."""
         if clean:
@@ -197,3 +207,16 @@ def broker(*args: Any, **kwargs: Any) -> Iterator[Broker]:
     finally:
         if not running.loop.is_closed():
             running.stop(clean=False)
+
+
+class Copying:
+    """The job of the worker process, done here. `part_bytes` overrides the size of the parts."""
+
+    def __init__(self, files: CrashFiles, part_bytes: int = 0) -> None:
+        self._files, self._part_bytes = files, part_bytes
+
+    async def run(self, name: str, *args: Any) -> Any:
+        assert name == "reencrypt_part"
+        source, position, target, written, size = args
+        size = self._part_bytes or size
+        return copy_part(self._files, Source(*source), position, Target(*target), written, size)

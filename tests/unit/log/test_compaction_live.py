@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
@@ -24,6 +23,7 @@ from rivven.records.batch import Record, build_batch, iterate_batches, parse_hea
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import only_replica
 from tests.unit.log.reencryption_keys import ReencryptionTestKeys
+from tests.unit.waiting import until
 
 TOPIC = UUID(int=7)
 CONFIG = TopicConfig(
@@ -103,14 +103,6 @@ def state_of(records: list[Record]) -> dict[bytes | None, bytes | None]:
     return {record.key: record.value for record in records}
 
 
-async def until(condition: Callable[[], object]) -> None:
-    for _ in range(3000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    pytest.fail("still not so after 30 s")
-
-
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, encrypted: bool) -> None:
     keys, config = StaticSegmentKeys(), replace(CONFIG, encryption_enabled=encrypted)
@@ -124,8 +116,8 @@ async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, 
         if step % 20 == 0:
             await asyncio.sleep(0.01)
             assert state_of(await read_all(log)).keys() <= writer.state.keys()
-    await until(lambda: compactor.totals.passes >= 2)
-    await until(lambda: log.acknowledgeable_end == 4000)
+    await until(lambda: compactor.totals.passes >= 2, 30)
+    await until(lambda: log.acknowledgeable_end == 4000, 30)
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
     assert compactor.totals.failures == 0
@@ -180,8 +172,8 @@ async def test_re_encryption_and_compaction_take_turns(
         writer.append(step)
         if step % 20 == 0:
             await asyncio.sleep(0.01)
-    await until(lambda: not keys.rewriting() and compactor.totals.passes)
-    await until(lambda: log.acknowledgeable_end == 4000)
+    await until(lambda: not keys.rewriting() and compactor.totals.passes, 30)
+    await until(lambda: log.acknowledgeable_end == 4000, 30)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -201,7 +193,7 @@ async def test_a_deleted_partition_ends_its_compaction_quietly(private_path: Pat
     for step in range(100):
         writer.append(step)
     compactor = compactor_of(directory, pool, keys)
-    await until(lambda: log.cleanable(0) is not None)
+    await until(lambda: log.cleanable(0) is not None, 30)
     cleaning = asyncio.create_task(compactor.clean_dirtiest())
     await asyncio.sleep(0.02)
     await directory.delete_partition(TOPIC, 0)

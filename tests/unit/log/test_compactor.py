@@ -27,6 +27,7 @@ from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.clock import ManualClock
+from tests.unit.waiting import until
 
 ENCRYPTED = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20, encryption_enabled=True)
 CONFIG = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20)
@@ -267,10 +268,7 @@ async def test_a_pass_in_a_real_worker_while_the_task_runs(tmp_path: Path) -> No
     task = compactor(log, workers=pool)
     running = asyncio.create_task(task.run())
     try:
-        for _ in range(2000):
-            if task.totals.passes:
-                break
-            await asyncio.sleep(0.01)
+        await until(lambda: task.totals.passes, 20)
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)

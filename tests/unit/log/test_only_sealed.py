@@ -17,14 +17,12 @@ from rivven.log.compaction_swap import PreparedSegment, cleaned_path
 from rivven.log.compactor import Workers
 from rivven.log.only_sealed import LOOK_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.reencryption import Reencryptor
-from rivven.log.reencryption_jobs import copy_part
 from rivven.log.retention import delete_expired
-from rivven.log.rewriting import Source, Target
 from rivven.log.rewriting_keys import source_fields
 from rivven.log.segment import UNREAD, segment_path
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
-from tests.unit.log.harness import DIRECTORY, TOPIC, Broker, batch_of, broker, noted_up_to
+from tests.unit.log.harness import DIRECTORY, TOPIC, Broker, Copying, batch_of, broker, noted_up_to
 from tests.unit.log.reencryption_keys import ReencryptionTestKeys
 
 SEALED = TopicConfig(encryption_enabled=True, flush_messages=1)
@@ -263,17 +261,6 @@ def test_a_re_encryption_marks_before_it_is_finished(keys: ReencryptionTestKeys,
         b.run(task.run_round())
         assert finished == [sealed]
         assert len(b.read_all()) == 1 + sealed
-
-
-class Copying:
-    """The job of the worker process, here."""
-
-    def __init__(self, files: CrashFiles) -> None:
-        self._files = files
-
-    async def run(self, name: str, *args: Any) -> Any:
-        source, position, target, written, size = args
-        return copy_part(self._files, Source(*source), position, Target(*target), written, size)
 
 
 def reencryption(b: Broker, keys: ReencryptionTestKeys, workers: Workers) -> Reencryptor:

@@ -41,13 +41,6 @@ def source_of(files: CrashFiles, target: Target, content: list[bytes]) -> Source
     return Source(0, len(content), target.path, writer.finish(), target.key)
 
 
-@pytest.fixture
-def files() -> CrashFiles:
-    made = CrashFiles()
-    made.make_directory("/d")
-    return made
-
-
 @pytest.mark.parametrize("sealed", [True, False])
 @pytest.mark.parametrize("size", [1, 3000, 1 << 20])
 def test_parts_make_the_same_batches_under_another_key(files: CrashFiles, sealed: bool, size: int) -> None:

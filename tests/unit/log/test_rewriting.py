@@ -26,13 +26,6 @@ HEADER = SegmentHeader(1, UUID(int=7), 3, b"i" * 16, b"k" * 16, bytes(WRAPPED_KE
 SECRET = b"the marker that no disk shows"
 
 
-@pytest.fixture
-def files() -> CrashFiles:
-    made = CrashFiles()
-    made.make_directory("/d")
-    return made
-
-
 def batches(count: int, seed: int = 1, size_max: int = 300) -> list[bytes]:
     random_ = random.Random(seed)
     return [

@@ -22,13 +22,6 @@ from rivven.testing.segment_keys import StaticSegmentKeys
 TOPIC = UUID(int=7)
 
 
-@pytest.fixture
-def files() -> CrashFiles:
-    made = CrashFiles()
-    made.make_directory("/d")
-    return made
-
-
 def segment(files: CrashFiles, content: bytes) -> ClosedSegment:
     files.put("/d/s", content)
     return ClosedSegment(0, 5, "/d/s", len(content))

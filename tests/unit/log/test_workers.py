@@ -22,6 +22,7 @@ from rivven.records.batch import Record, build_batch, parse_header
 from rivven.records.compression import GZIP, NONE, ZSTD
 from rivven.records.record_checks import RecordRules
 from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
+from tests.unit.waiting import until
 
 on_linux = pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="needs /proc")
 RULES = tuple(RecordRules(keyed=True))
@@ -161,11 +162,8 @@ async def test_a_job_that_takes_too_long_loses_its_worker() -> None:
         pool._job_seconds_max = 0.05  # a stopped process never answers
         with pytest.raises(WorkerLost):
             await pool.run("max_timestamp_offset", bytes(KEYED))
-        for _ in range(1000):  # it has been killed; the kernel may take a moment to take it off the list
-            if not worker_ids():
-                break
-            await asyncio.sleep(0.01)
-        assert worker_ids() == []
+        # It has been killed, but the kernel may take a moment to take it off the list.
+        await until(lambda: not worker_ids(), 10)
     finally:
         await pool.close()
 
@@ -176,12 +174,7 @@ async def test_an_idle_worker_ends_and_the_next_job_starts_another() -> None:
     try:
         for _ in range(2):
             assert await pool.run("max_timestamp_offset", bytes(KEYED)) == (199, 1199)
-            for _ in range(1000):
-                if not pool.processes and not worker_ids():
-                    break
-                await asyncio.sleep(0.01)
-            else:
-                pytest.fail("the idle worker is still there")
+            await until(lambda: not pool.processes and not worker_ids(), 10)
     finally:
         await pool.close()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -85,13 +85,6 @@ class Register:
         if kind == "alarm":
             return (kind, None if value == "None" else int(value))
         return (kind, value.strip("'"))
-
-
-@pytest.fixture
-async def tasks() -> AsyncIterator[Tasks]:
-    owner = Tasks()
-    yield owner
-    await owner.cancel_all()
 
 
 async def started(journal: MemoryJournal, tasks: Tasks, clock: ManualClock | None = None) -> Runner[Register]:

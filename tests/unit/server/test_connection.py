@@ -106,9 +106,7 @@ async def test_each_large_frame_that_is_queued_holds_its_own(wired: Wired) -> No
     whole = produce(2, 5 * MIB)
     await wired.send(metadata(1))
     sending = asyncio.ensure_future(wired.send(whole * 12))
-    async with asyncio.timeout(60):
-        while wired.requests.used_bytes < 7 * (len(whole) - 4):  # noqa: ASYNC110 - the budget has no event
-            await asyncio.sleep(0.01)
+    await until(lambda: wired.requests.used_bytes >= 7 * (len(whole) - 4), 60)
     await asyncio.sleep(0.3)  # An eighth frame would be taken now.
     assert wired.produced == []
     assert wired.requests.used_bytes == 7 * (len(whole) - 4), "seven of 5 MiB fit 40 MiB"
@@ -277,12 +275,13 @@ async def test_an_ended_session_does_not_wait_for_answers_for_long(
     wired.produced[0](m.ProduceResponse())  # the commit comes later and finds nobody
 
 
+async def parked(_context: RequestContext, _request: Any) -> Any:
+    await asyncio.Event().wait()
+
+
 async def test_an_ended_session_drops_what_waits_for_others(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def parked(_context: RequestContext, _request: Any) -> Any:
-        await asyncio.Event().wait()
-
     monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))
     wired.metadata = parked
     await wired.send(metadata(1))
@@ -294,9 +293,6 @@ async def test_an_ended_session_drops_what_waits_for_others(
 async def test_a_stop_drops_a_long_poll_whose_task_has_not_begun(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def parked(_context: RequestContext, _request: Any) -> Any:
-        await asyncio.Event().wait()
-
     def serve_and_stop(*arguments: Any, serve: Any = Dispatch.serve) -> Any:
         asyncio.get_running_loop().call_soon(wired.connection.drain)
         return serve(*arguments)
@@ -312,9 +308,6 @@ async def test_a_stop_drops_a_long_poll_whose_task_has_not_begun(
 async def test_what_closes_anyway_hurries_once_its_session_is_ended(
     wired: Wired, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def parked(_context: RequestContext, _request: Any) -> Any:
-        await asyncio.Event().wait()
-
     monkeypatch.setattr(connection, "_PARKED", frozenset({ApiKey.METADATA}))
     wired.metadata = parked
     await wired.send(metadata(1))

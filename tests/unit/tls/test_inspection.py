@@ -22,6 +22,7 @@ from rivven.tls.inspection import (
     certificate_facts,
     revocation_list_facts,
 )
+from tests.shipped.authority import pem_of
 from tests.shipped.pki import key_usage
 
 NOW = datetime.now(UTC).replace(microsecond=0)
@@ -101,20 +102,16 @@ LEAF = Recipe(
 )
 
 
-def pem(*certificates: x509.Certificate) -> bytes:
-    return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
-
-
 def accepted_by_a_strict_client(directory: Path, leaf: x509.Certificate, ca: x509.Certificate) -> bool:
     """A handshake in memory with a client that knows `ca` and looks for localhost."""
     chain, authority = directory / "chain.pem", directory / "ca.pem"
     chain.write_bytes(
-        pem(leaf)
+        pem_of(leaf)
         + KEY.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
     )
-    authority.write_bytes(pem(ca))
+    authority.write_bytes(pem_of(ca))
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     serving.load_cert_chain(chain)
     trusting = ssl.create_default_context(cafile=str(authority))
@@ -179,7 +176,7 @@ BENT: dict[str, tuple[Callable[[], Recipe], Callable[[], Recipe], str]] = {
 def test_problems_are_what_a_strict_client_refuses(bent: str, tmp_path: Path) -> None:
     leaf, ca, problem = BENT[bent]
     file = tmp_path / "both.pem"
-    file.write_bytes(pem(leaf().made(), ca().made()))
+    file.write_bytes(pem_of(leaf().made(), ca().made()))
     found = [text for fact in certificate_facts(file) for text in fact.problems]
     assert accepted_by_a_strict_client(tmp_path, leaf().made(), ca().made()) is (not found)
     assert problem in " ".join(found)
@@ -209,7 +206,7 @@ def test_all_facts(tmp_path: Path) -> None:
         x509.UniformResourceIdentifier("spiffe://example/broker"),
     ]
     made = LEAF.but(names=(x509.SubjectAlternativeName(names), False)).made()
-    file.write_bytes(pem(made))
+    file.write_bytes(pem_of(made))
     [facts] = certificate_facts(file)
     assert (facts.subject, facts.issuer, facts.serial) == ("CN=localhost", "CN=an authority", "7a11")
     assert facts.sha256 == made.fingerprint(hashes.SHA256()).hex()
@@ -238,14 +235,14 @@ def test_all_facts(tmp_path: Path) -> None:
 )
 def test_kinds_of_keys(key: Callable[[], Any], name: str, tmp_path: Path) -> None:
     file = tmp_path / "leaf.pem"
-    file.write_bytes(pem(Recipe(named("x"), named("an authority"), key(), CA_KEY).made()))
+    file.write_bytes(pem_of(Recipe(named("x"), named("an authority"), key(), CA_KEY).made()))
     assert certificate_facts(file)[0].key == name
 
 
 def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
     file = tmp_path / "chain.pem"
     short = Recipe(CA.subject, CA.issuer, CA_KEY, CA_KEY, CA.extensions, 3 * DAY)
-    file.write_bytes(b"a comment\n" + pem(LEAF.made(), short.made()))
+    file.write_bytes(b"a comment\n" + pem_of(LEAF.made(), short.made()))
     found = [facts.dates for facts in certificate_facts(file)]
     assert [(item.path, item.place, item.not_after) for item in found] == [
         (file, 0, NOW + 10 * DAY),
@@ -257,7 +254,7 @@ def test_expiry_tells_of_the_whole_chain_in_its_order(tmp_path: Path) -> None:
 
 def test_expiry_leaves_no_certificate_of_a_bundle_out(tmp_path: Path) -> None:
     file = tmp_path / "bundle.pem"
-    file.write_bytes(pem(*[CA.made()] * 60))
+    file.write_bytes(pem_of(*[CA.made()] * 60))
     assert len(certificate_facts(file)) == 60
 
 
@@ -292,7 +289,7 @@ def test_a_damaged_certificate_is_refused_by_its_place(tmp_path: Path) -> None:
     file = tmp_path / "damaged.pem"
     der = bytearray(LEAF.made().public_bytes(serialization.Encoding.DER))
     der[der.index(b"localhost") - 2] = 0x13 + 0x40
-    file.write_bytes(pem(CA.made()) + ssl.DER_cert_to_PEM_cert(bytes(der)).encode())
+    file.write_bytes(pem_of(CA.made()) + ssl.DER_cert_to_PEM_cert(bytes(der)).encode())
     with pytest.raises(CertificateFileError, match="certificate 2 is unreadable"):
         certificate_facts(file)
 
@@ -314,7 +311,7 @@ def revocation_list(*serials: int, number: int | None = 4) -> bytes:
 
 def test_lists_of_revoked_certificates(tmp_path: Path) -> None:
     file = tmp_path / "lists.pem"
-    file.write_bytes(revocation_list(0xBEEF, 17) + pem(CA.made()) + revocation_list(number=None))
+    file.write_bytes(revocation_list(0xBEEF, 17) + pem_of(CA.made()) + revocation_list(number=None))
     first, second = revocation_list_facts(file)
     assert (first.path, first.issuer, first.number) == (file, "CN=an authority", 4)
     assert (first.last_update, first.next_update) == (NOW - DAY, NOW + DAY)

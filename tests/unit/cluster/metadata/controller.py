@@ -59,3 +59,26 @@ class Controller:
     def alter(self, partition, joining=(), leaving=()):
         row, lives = self.row(partition), tuple((node, self.node(node).epoch) for node in joining)
         self.do(AlterSynced(row.leader, (SyncedChange(partition, row.partition_epoch, lives, leaving),)))
+
+
+def decided(machine, command, now_ms=0):
+    """Decide, write and read back each event, and apply it. Returns the reply and the events."""
+    outcome = machine.decide(command, 1, now_ms)
+    for event in outcome.events:
+        again = machine.decode(machine.encode(event))
+        assert again == event
+        machine.apply(again)
+    [(_, reply)] = outcome.replies
+    return reply, outcome.events
+
+
+def do(machine, command, now_ms=0):
+    return decided(machine, command, now_ms)[0]
+
+
+def finished(planning):
+    try:
+        while True:
+            next(planning)
+    except StopIteration as end:
+        return end.value

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
+from tests.unit.cluster.metadata.controller import decided
 
 RULE = AclBinding(
     ResourceType.TOPIC, "orders", PatternType.LITERAL, "User:ann", "*", Operation.READ, Permission.ALLOW
@@ -29,10 +30,8 @@ def machine() -> MetadataMachine:
 
 
 def do(machine: MetadataMachine, command: object) -> tuple[list[object], int]:
-    outcome = machine.decide(command, 1, 0)
-    for event in outcome.events:
-        machine.apply(event)
-    return outcome.replies[0][1], len(outcome.events)
+    reply, events = decided(machine, command)
+    return reply, len(events)
 
 
 def test_rules_are_added_once_and_change_the_version(machine: MetadataMachine) -> None:

@@ -9,15 +9,7 @@ from rivven.cluster.metadata.balance import plan_copies, plan_rebalance
 from rivven.cluster.metadata.placement import DrainNode, Reassign
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import RivvenError
-from tests.unit.cluster.metadata.controller import Controller
-
-
-def finished(planning):
-    try:
-        while True:
-            next(planning)
-    except StopIteration as end:
-        return end.value
+from tests.unit.cluster.metadata.controller import Controller, finished
 
 
 def plan(controller):

@@ -12,16 +12,14 @@ from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfi
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
+from tests.unit.cluster.metadata.controller import decided
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 
 
 def do(machine: MetadataMachine, command: object) -> int:
     """Decide and apply; the number of events."""
-    outcome = machine.decide(command, 1, 0)
-    for event in outcome.events:
-        machine.apply(event)
-    return len(outcome.events)
+    return len(decided(machine, command)[1])
 
 
 @pytest.fixture

@@ -9,8 +9,9 @@ from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.config.broker_settings import broker_defaults
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode
 from rivven.protocol.scram import ScramMechanism, derive_verifier, salted_password
+from tests.unit.cluster.metadata.controller import decided
 
 SALT = b"0123456789abcdef"
 SHA_256, SHA_512 = ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512
@@ -22,10 +23,7 @@ def machine() -> MetadataMachine:
 
 
 def do(machine: MetadataMachine, command: AlterScram) -> dict[str, int | None]:
-    outcome = machine.decide(command, 1, 0)
-    for event in outcome.events:
-        machine.apply(event)
-    reply: dict[str, RivvenError | None] = outcome.replies[0][1]
+    reply, _ = decided(machine, command)
     return {user: None if error is None else int(error.code) for user, error in reply.items()}
 
 
@@ -105,8 +103,7 @@ def test_users_are_bounded_but_existing_ones_may_change(
 
 def test_the_brokers_own_verifiers_may_cost_more_rounds(machine: MetadataMachine) -> None:
     verifier = derive_verifier(SHA_256, "pw", SALT, 20_000)
-    for event in machine.decide(StoreScram("admin", (verifier,)), 1, 0).events:
-        machine.apply(event)
+    decided(machine, StoreScram("admin", (verifier,)))
     assert machine.image.scram_verifier("admin", SHA_256) == verifier
 
 

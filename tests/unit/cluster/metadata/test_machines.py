@@ -13,7 +13,7 @@ from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import DrainNode, ElectLeaders, Reassign, RemoveNode
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import RivvenError
-from tests.unit.cluster.metadata.controller import Controller
+from tests.unit.cluster.metadata.controller import Controller, finished
 
 
 def machines(count, processes=3):
@@ -36,14 +36,6 @@ def apart(nodes):
     return len({node % 10 for node in nodes}) == len(nodes)
 
 
-def planned(planning):
-    try:
-        while True:
-            next(planning)
-    except StopIteration as end:
-        return end.value
-
-
 def move(cluster, partition, target):
     return cluster.do(Reassign(((partition, target),)))[0]
 
@@ -63,7 +55,7 @@ def test_a_second_copy_on_a_machine_is_refused():
         cluster.partition(11, 21)
     assert "two copies on one machine" in str(move(cluster, cluster.partition(1, 2), (1, 11)))
     with pytest.raises(RivvenError, match="there are 2"):
-        planned(plan_copies(cluster.image.nodes, cluster.image.of(Topics), cluster.topic(), 3))
+        finished(plan_copies(cluster.image.nodes, cluster.image.of(Topics), cluster.topic(), 3))
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -71,7 +63,7 @@ def test_a_rebalance_spreads_over_new_processes(count):
     cluster = machines(count, 1)
     topic = cluster.topic(9)
     grow(cluster, 3)
-    after = {step.partition: step.after for step in planned(plan_rebalance(cluster.image.nodes, [topic]))}
+    after = {step.partition: step.after for step in finished(plan_rebalance(cluster.image.nodes, [topic]))}
     targets = [after.get(index, row.replicas) for index, row in enumerate(topic.rows)]
     assert all(map(apart, targets))
     assert list(Counter(node for target in targets for node in target).values()) == [3] * 3 * count

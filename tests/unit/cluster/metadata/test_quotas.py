@@ -7,6 +7,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.quotas import AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.errors import ErrorCode
 from rivven.types import QuotaEntity
+from tests.unit.cluster.metadata.controller import do
 
 ALICE: QuotaEntity = (("user", "alice"),)
 ANY_CLIENT: QuotaEntity = (("client-id", None), ("user", "alice"))
@@ -21,10 +22,7 @@ class Stored:
         return self.machine.image.of(QuotaFamily)
 
     def alter(self, *changes: QuotaAlteration, validate_only: bool = False) -> list[ErrorCode]:
-        outcome = self.machine.decide(AlterQuotas(changes, validate_only), 1, now_ms=0)
-        for event in outcome.events:
-            self.machine.apply(self.machine.decode(self.machine.encode(event)))
-        [(_, replies)] = outcome.replies
+        replies = do(self.machine, AlterQuotas(changes, validate_only))
         return [ErrorCode.NONE if error is None else error.code for error in replies]
 
     def set(self, entity: QuotaEntity, **values: float | None) -> ErrorCode:

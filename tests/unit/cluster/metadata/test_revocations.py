@@ -25,6 +25,7 @@ from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.cluster.metadata.tokens import RevokeToken
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.authenticator import Credential
+from tests.unit.cluster.metadata.controller import do
 from tests.unit.cluster.metadata.token_world import issue
 
 CERTIFICATE = Credential("certificate", "ab" * 32, issuer="CN=CA", subject="CN=shop", serial="a3f")
@@ -36,10 +37,7 @@ class World:
         self.machine = MetadataMachine(BrokerValues(1, {}))
 
     def submit(self, command: Any, now_ms: int = 0) -> Any:
-        outcome = self.machine.decide(command, 1, now_ms)
-        for event in outcome.events:
-            self.machine.apply(self.machine.decode(self.machine.encode(event)))
-        return outcome.replies[0][1]
+        return do(self.machine, command, now_ms)
 
     @property
     def family(self) -> Revocations:

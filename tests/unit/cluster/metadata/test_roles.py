@@ -12,6 +12,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.core.actions import Permit
 from rivven.errors import ErrorCode, RivvenError
+from tests.unit.cluster.metadata.controller import do
 
 SHIPPING = DynamicRole("shipping", (Permit("topic:orders-*", ("consume",)),), "reads orders")
 
@@ -19,14 +20,6 @@ SHIPPING = DynamicRole("shipping", (Permit("topic:orders-*", ("consume",)),), "r
 @pytest.fixture
 def machine() -> MetadataMachine:
     return MetadataMachine(BrokerValues(1, {}))
-
-
-def do(machine: MetadataMachine, command: Any) -> Any:
-    outcome = machine.decide(command, 1, 0)
-    for event in outcome.events:
-        record = machine.encode(event)
-        machine.apply(machine.decode(record))
-    return outcome.replies[0][1]
 
 
 def code(machine: MetadataMachine, command: Any) -> ErrorCode:

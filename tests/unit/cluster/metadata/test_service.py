@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -23,13 +22,6 @@ from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, ErrorCode, RivvenError
 from rivven.machine.journal import JournalFailed
 from rivven.testing.journal import MemoryJournal
-
-
-@pytest.fixture
-async def tasks() -> AsyncIterator[Tasks]:
-    owner = Tasks()
-    yield owner
-    await owner.cancel_all()
 
 
 async def started(journal: MemoryJournal, tasks: Tasks, seed: int = 1) -> MetadataService:

@@ -21,6 +21,7 @@ from rivven.cluster.metadata.token_records import (
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.types import Principal
+from tests.unit.cluster.metadata.controller import do
 from tests.unit.cluster.metadata.token_world import ALICE, BOB, DAY, NOW, issue, secret
 
 
@@ -30,13 +31,7 @@ def machine() -> MetadataMachine:
 
 
 def run(machine: MetadataMachine, command: Any, now_ms: int = NOW) -> Any:
-    """Decide, write and read back each event, apply it; the reply."""
-    outcome = machine.decide(command, 1, now_ms)
-    for event in outcome.events:
-        again = machine.decode(machine.encode(event))
-        assert again == event
-        machine.apply(again)
-    return outcome.replies[0][1]
+    return do(machine, command, now_ms)
 
 
 def tokens(machine: MetadataMachine) -> t.Tokens:

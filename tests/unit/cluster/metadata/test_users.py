@@ -24,6 +24,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.state_machine import JournalRecord
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.types import Principal
+from tests.unit.cluster.metadata.controller import do
 from tests.unit.cluster.metadata.token_world import issue
 
 SHA_256, SHA_512 = ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512
@@ -35,13 +36,6 @@ def machine() -> MetadataMachine:
     made = MetadataMachine(BrokerValues(1, broker_defaults()))
     do(made, StoreScram("ann", ANN))
     return made
-
-
-def do(machine: MetadataMachine, command: Any) -> Any:
-    outcome = machine.decide(command, 1, 0)
-    for event in outcome.events:
-        machine.apply(machine.decode(machine.encode(event)))
-    return outcome.replies[0][1]
 
 
 def settings(machine: MetadataMachine, user: str = "ann") -> UserSettings:

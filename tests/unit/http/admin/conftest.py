@@ -1,4 +1,4 @@
-"""One test authority for all listeners of these tests, and both event loops for what depends on theirs."""
+"""Both event loops for the tests that depend on their transports."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import importlib.util
 from collections.abc import Callable
 
 import pytest
-
-from tests.shipped.pki import Pki, make_pki
 
 ABOUT_TRANSPORTS = ("test_server.py", "test_tls_without_data.py")
 
@@ -20,8 +18,3 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], a
 
         factories["uvloop"] = uvloop.new_event_loop
     return factories
-
-
-@pytest.fixture(scope="session")
-def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
-    return make_pki(tmp_path_factory.mktemp("admin-pki") / "pki")

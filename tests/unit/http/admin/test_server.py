@@ -19,6 +19,7 @@ from rivven.http.admin.server import AdminServer
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.pki import Pki, make_pki
 from tests.unit.http.admin.serving import ALICE, Served, new_admission, serving
+from tests.unit.waiting import until
 
 GET = b"GET /v1/me HTTP/1.1\r\nHost: localhost\r\n"
 HELLO = GET + b"Authorization: " + ALICE.encode() + b"\r\n\r\n"
@@ -227,11 +228,7 @@ async def test_every_connection_is_given_back(pki: Pki) -> None:
         held = await served.connect()
         assert admission.connections >= 1
         held[1].close()
-        for _ in range(500):
-            if not admission.connections:
-                break
-            await asyncio.sleep(0.01)
-        assert admission.connections == 0
+        await until(lambda: not admission.connections, 5)
 
 
 async def test_the_end_does_not_wait_for_anybody(pki: Pki) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -72,12 +71,10 @@ LIST, ONE, ROTATE = "/v1/tokens", "/v1/tokens/{id}", "/v1/tokens/{id}/rotate"
 
 
 @pytest.fixture
-async def world() -> AsyncIterator[TokenWorld]:
-    tasks = Tasks()
+async def world(tasks: Tasks) -> TokenWorld:
     made = TokenWorld(tasks)
     await made.metadata.start()
-    yield made
-    await tasks.cancel_all()
+    return made
 
 
 @pytest.fixture
