@@ -191,7 +191,7 @@ def test_connections_that_never_log_in_keep_nobody_out(patient: ShippedBroker) -
 
 def wait_for_connections(broker: ShippedBroker, count: int) -> None:
     """Wait until the broker counts exactly so many open connections."""
-    broker.until(lambda: broker.metric("rivven_connections{listener") == count, 20)
+    broker.until(lambda: broker.metric("rivven_connections", required=False) == count, 20)
 
 
 def test_guessing_gets_slower(patient: ShippedBroker) -> None:

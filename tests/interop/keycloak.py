@@ -17,11 +17,13 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.interop.programs import CLIENTS, _once, _run, _stamp
 from tests.shipped.pki import Pki
+from tests.shipped.waiting import until_served
 
 SOURCES = ["pom.xml", "realm.json"]
 START_SECONDS_MAX = 300.0  # 10 s alone on a machine; two minutes were seen beside other suites
@@ -30,7 +32,6 @@ AUDIENCE = "rivven"
 SERVICE = ("producer-app", "producer-app-secret")
 OTHER_SERVICE = ("other-app", "other-app-secret")
 PERSON = ("alice", "wonderland")
-_POLL_SECONDS = 0.2
 
 
 class Keycloak:
@@ -146,16 +147,10 @@ class Keycloak:
 
     def _wait(self) -> None:
         assert self._process is not None
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while True:
-            assert self._process.poll() is None, f"Keycloak ended: {self.log.read_text()[-2000:]}"
-            assert time.monotonic() < deadline, f"Keycloak did not start: {self.log.read_text()[-2000:]}"
-            try:
-                self._send(f"{self.issuer}/.well-known/openid-configuration", None, {})
-            except (urllib.error.URLError, ConnectionError):
-                time.sleep(_POLL_SECONDS)
-            else:
-                return
+        ask = partial(self._send, f"{self.issuer}/.well-known/openid-configuration", None, {})
+        until_served(
+            self._process, self.log, START_SECONDS_MAX, ask, (urllib.error.URLError, ConnectionError)
+        )
 
 
 def keycloak_home() -> tuple[Path | None, str]:

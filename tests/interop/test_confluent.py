@@ -44,6 +44,15 @@ def produce(connection: Connection, topic: str, rows: list[Sample], **settings: 
     return answers
 
 
+def settled(members: list[Consumer]) -> list[list[int]]:
+    def owned() -> list[list[int]]:
+        for member in members:
+            member.poll(0.02)
+        return [[row.partition for row in member.assignment()] for member in members]
+
+    return settle(owned, PARTITIONS)
+
+
 def subscriber(connection: Connection, group: str, topic: str, **settings: object) -> Consumer:
     defaults: dict[str, object] = {
         "group_id": group,
@@ -96,18 +105,12 @@ def test_group_members_join_and_leave(
 ) -> None:
     topic = make_topic(PARTITIONS)
     members: list[Consumer] = []
-
-    def owned() -> list[list[int]]:
-        for member in members:
-            member.poll(0.02)
-        return [[row.partition for row in member.assignment()] for member in members]
-
     for size in SIZES:
         while len(members) < size:
             members.append(subscriber(user, topic, topic, partition_assignment_strategy=assignor))
         while len(members) > size:
             members.pop().close()
-        settle(owned, PARTITIONS)
+        settled(members)
     for member in members:
         member.close()
 
@@ -116,16 +119,10 @@ def test_static_member_returns_to_its_partitions(user: Connection, make_topic: C
     topic = make_topic(PARTITIONS)
     names = ["first", "second"]
     members = [subscriber(user, topic, topic, group_instance_id=name) for name in names]
-
-    def owned() -> list[list[int]]:
-        for member in members:
-            member.poll(0.02)
-        return [[row.partition for row in member.assignment()] for member in members]
-
-    before = settle(owned, PARTITIONS)
+    before = settled(members)
     members[0].close()  # a static member does not leave the group when it closes
     members[0] = subscriber(user, topic, topic, group_instance_id=names[0])
-    assert settle(owned, PARTITIONS) == before
+    assert settled(members) == before
     for member in members:
         member.close()
 

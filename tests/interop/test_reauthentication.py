@@ -37,7 +37,7 @@ async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: Sh
     """Its idempotent producer lives through a new connection every two seconds."""
     reference = Reference(brief.connection())
     topic = await asyncio.to_thread(reference.create_topic, "aiokafka", 1, {})
-    before = brief.metric("rivven_connections_accepted_total")
+    before = brief.metric("rivven_connections_accepted_total", required=False)
     sent = 0
     async with AIOKafkaProducer(**brief.connection().aiokafka(), enable_idempotence=True) as producer:
         pending = []

@@ -17,8 +17,6 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
-WAIT_SECONDS_MAX = 60.0
-
 
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[ShippedBroker]:

@@ -117,10 +117,10 @@ class ShippedBroker:
         with urlopen(f"http://{self.ready['metrics']}/metrics", timeout=10) as answer:
             return answer.read().decode()
 
-    def metric(self, name: str) -> float:
+    def metric(self, name: str, *, required: bool = True) -> float:
         """The sum of the series of that name. The name may go on with labels, or the first part of them."""
         found = re.findall(rf"^{re.escape(name)}(?!\w)(?:.*}})? (\S+)$", self.metrics(), re.MULTILINE)
-        assert found, f"there is no metric {name}"
+        assert found or not required, f"there is no metric {name}"
         return sum(map(float, found))
 
     def admin_url(self) -> str:

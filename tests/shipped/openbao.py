@@ -21,13 +21,13 @@ import requests
 
 from tests.dev.runbook import blocks
 from tests.shipped.scripted import Request, ScriptedServer
+from tests.shipped.waiting import until_served
 
 ROOT_TOKEN = "root-token-of-a-test"
 KEY = "rivven"
 MANUAL = Path(__file__).parents[2] / "docs" / "encryption.md"
 HEADING = "KEKs in Vault and OpenBao"
 START_SECONDS_MAX = 60.0  # one or two seconds alone; CI machines are shared
-_POLL_SECONDS = 0.05
 
 
 class OpenBao:
@@ -162,17 +162,10 @@ class OpenBao:
 
     def _wait(self) -> None:
         assert self._process is not None
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while True:
-            assert self._process.poll() is None, f"OpenBao ended: {self.log.read_text()[-2000:]}"
-            assert time.monotonic() < deadline, f"OpenBao did not start: {self.log.read_text()[-2000:]}"
-            try:
-                # Not the health check alone: a development server mounts its engines after it.
-                self.client().sys.list_mounted_secrets_engines()
-            except (requests.ConnectionError, hvac.exceptions.VaultError):
-                time.sleep(_POLL_SECONDS)
-            else:
-                return
+        # Not the health check alone: a development server mounts its engines after it.
+        ask = self.client().sys.list_mounted_secrets_engines
+        not_yet = requests.ConnectionError, hvac.exceptions.VaultError
+        until_served(self._process, self.log, START_SECONDS_MAX, ask, not_yet)
 
 
 class TokenReviewer(ScriptedServer):

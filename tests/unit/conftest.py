@@ -6,6 +6,7 @@ import pytest
 import watchfiles  # noqa: F401
 
 from rivven.core.tasks import Tasks
+from tests.unit.cluster.data_plane import DataPlane
 
 
 @pytest.fixture
@@ -13,3 +14,8 @@ async def tasks():
     owner = Tasks()
     yield owner
     await owner.cancel_all()
+
+
+@pytest.fixture
+def plane() -> DataPlane:
+    return DataPlane()

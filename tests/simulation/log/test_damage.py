@@ -25,7 +25,6 @@ from tests.simulation.log.world import ROOT, TOPIC, World
 
 SEEDS = int(os.environ.get("RIVVEN_SIM_SEEDS", "300"))
 SEEDS_PER_TEST = 50
-CRC_AT = slice(17, 21)
 
 
 def _work(world: World) -> None:

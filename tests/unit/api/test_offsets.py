@@ -2,18 +2,11 @@
 
 from typing import Any
 
-import pytest
-
 from rivven.api.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, OffsetHandlers
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from tests.unit.api.requests import context
 from tests.unit.cluster.data_plane import NOW_MS, DataPlane, append
-
-
-@pytest.fixture
-def plane() -> DataPlane:
-    return DataPlane()
 
 
 async def list_offsets(plane: DataPlane, *timestamps: int, version: int = 9, index: int = 0) -> list[Any]:

@@ -8,11 +8,6 @@ from rivven.testing.files import Fault
 from tests.unit.cluster.data_plane import DataPlane, append, batch_of
 
 
-@pytest.fixture
-def plane() -> DataPlane:
-    return DataPlane()
-
-
 class Heard:
     """What a commit callback was told."""
 

@@ -14,11 +14,6 @@ from rivven.testing.files import Fault
 from tests.unit.cluster.data_plane import DataPlane, Image, View, append
 
 
-@pytest.fixture
-def plane() -> DataPlane:
-    return DataPlane()
-
-
 async def test_what_is_hosted_can_be_found(plane: DataPlane) -> None:
     await plane.topic("t", 3)
     await plane.topic("inner", internal=True)

@@ -21,24 +21,28 @@ def _after_crashes(prepare: object, observe: object) -> set[object]:
     return seen
 
 
+def _synced(files: CrashFiles, path: str, content: bytes):
+    """A new file whose content is on the disk, but not yet its name."""
+    file = files.open(path, "new")
+    file.write((content,), 0)
+    file.sync()
+    return file
+
+
 def _content(files: CrashFiles) -> bytes | None:
     return files.content("/f") if files.exists("/f") else None
 
 
 def test_a_file_whose_name_is_not_synced_may_be_gone() -> None:
     def prepare(files: CrashFiles) -> None:
-        file = files.open("/f", "new")
-        file.write((b"x",), 0)
-        file.sync()
+        _synced(files, "/f", b"x")
 
     assert _after_crashes(prepare, _content) == {None, b"x"}
 
 
 def test_synced_content_under_a_synced_name_stays() -> None:
     def prepare(files: CrashFiles) -> None:
-        file = files.open("/f", "new")
-        file.write((b"x",), 0)
-        file.sync()
+        _synced(files, "/f", b"x")
         files.sync_directory("/")
 
     assert _after_crashes(prepare, _content) == {b"x"}
@@ -48,9 +52,7 @@ def test_unsynced_pages_are_lost_one_by_one() -> None:
     page = b"1" * 4096
 
     def prepare(files: CrashFiles) -> None:
-        file = files.open("/f", "new")
-        file.write((page + page,), 0)
-        file.sync()
+        file = _synced(files, "/f", page + page)
         files.sync_directory("/")
         file.write((b"2" * 8192,), 0)
 
@@ -72,9 +74,7 @@ def test_an_older_version_of_a_page_may_come_back() -> None:
 def test_a_rename_is_kept_or_not_but_never_half() -> None:
     def prepare(files: CrashFiles) -> None:
         files.put("/f", b"old")
-        file = files.open("/g", "new")
-        file.write((b"new",), 0)
-        file.sync()
+        _synced(files, "/g", b"new")
         files.sync_directory("/")
         files.rename("/g", "/f")
 

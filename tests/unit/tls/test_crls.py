@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from cryptography import x509
 
@@ -16,12 +14,9 @@ from rivven.tls.crls import (
     may_sign,
     parse_crls,
 )
+from tests.conformance.client import now_ms
 from tests.shipped.authority import DAY_S, Authority, point
 from tests.shipped.pki import key_usage
-
-
-def now_ms() -> int:
-    return int(time.time() * 1000)
 
 
 def refusal(pem: bytes) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,11 +13,8 @@ from rivven.tls.chains import chain_problem
 from rivven.tls.files import TlsConfigError
 from rivven.tls.live import Reload, TlsSection, chains_of
 from rivven.tls.trust import Distrusted
+from tests.conformance.client import now_ms
 from tests.shipped.authority import DAY_S, Authority, Issued, rsa_key
-
-
-def now_ms() -> int:
-    return int(time.time() * 1000)
 
 
 class World:

@@ -2,9 +2,12 @@
 
 import pytest
 
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.image import FAMILIES
+from rivven.config.broker_settings import broker_defaults
 
 
 @pytest.fixture(autouse=True)
@@ -33,3 +36,8 @@ def _commands_are_forwarded(monkeypatch):
             return events, unpack(pack(reply))
 
         monkeypatch.setattr(family, "decide", forwarded)
+
+
+@pytest.fixture
+def machine() -> MetadataMachine:
+    return MetadataMachine(BrokerValues(1, broker_defaults()))

@@ -8,10 +8,8 @@ import pytest
 
 from rivven.cluster.metadata import acls
 from rivven.cluster.metadata.acls import doubt_about, matches, matching, named
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
 from tests.unit.cluster.metadata.controller import decided
@@ -22,11 +20,6 @@ RULE = AclBinding(
 PREFIXED = replace(RULE, resource_name="ord", pattern_type=PatternType.PREFIXED)
 WILDCARD = replace(RULE, resource_name="*")
 OTHER = replace(RULE, resource_name="ordinary")
-
-
-@pytest.fixture
-def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
 
 
 def do(machine: MetadataMachine, command: object) -> tuple[list[object], int]:

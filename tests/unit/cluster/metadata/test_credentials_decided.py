@@ -5,21 +5,14 @@ from __future__ import annotations
 import pytest
 
 from rivven.cluster.metadata import users
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
 from rivven.protocol.scram import ScramMechanism, derive_verifier, salted_password
 from tests.unit.cluster.metadata.controller import decided
 
 SALT = b"0123456789abcdef"
 SHA_256, SHA_512 = ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512
-
-
-@pytest.fixture
-def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
 
 
 def do(machine: MetadataMachine, command: AlterScram) -> dict[str, int | None]:

@@ -17,11 +17,6 @@ from tests.unit.cluster.metadata.controller import do
 SHIPPING = DynamicRole("shipping", (Permit("topic:orders-*", ("consume",)),), "reads orders")
 
 
-@pytest.fixture
-def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, {}))
-
-
 def code(machine: MetadataMachine, command: Any) -> ErrorCode:
     with pytest.raises(RivvenError) as caught:
         do(machine, command)

@@ -25,11 +25,6 @@ from tests.unit.cluster.metadata.controller import do
 from tests.unit.cluster.metadata.token_world import ALICE, BOB, DAY, NOW, issue, secret
 
 
-@pytest.fixture
-def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, {}))
-
-
 def run(machine: MetadataMachine, command: Any, now_ms: int = NOW) -> Any:
     return do(machine, command, now_ms)
 

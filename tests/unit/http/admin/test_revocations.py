@@ -20,6 +20,7 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
+from tests.unit.cluster.metadata.controller import do
 
 ADMIN = Principal("User", "admin")
 NOW_MS = 1_000
@@ -34,10 +35,7 @@ class World:
         self.rows = {row.method: row for row in module.routes(metadata)}  # type: ignore[arg-type]
 
     async def submit(self, command: Any) -> Any:
-        outcome = self.machine.decide(command, 1, NOW_MS)
-        for event in outcome.events:
-            self.machine.apply(event)
-        return outcome.replies[0][1]
+        return do(self.machine, command, NOW_MS)
 
     async def __call__(self, method: str, entry: str = "", **body: Any) -> Any:
         row = self.rows[method]
