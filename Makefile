@@ -51,9 +51,10 @@ lint:  ## format, lint, types and import contracts
 check: lint  ## the same and the fast tests
 	$(PYTEST) $(PARALLEL) -q tests/unit tests/architecture tests/golden
 
-coverage:  ## the unit tests, with a floor for line and branch coverage
+coverage:  ## the tests of `make test`, with a floor for line and branch coverage
 	@$(PYTHON) tools/environment.py dev $(VENV)
-	$(PYTEST) $(PARALLEL) -q --cov --timeout 600 tests/unit
+	@$(PYTHON) tools/environment.py test $(VENV)
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -q --cov --timeout 600 -m "not slow and not nightly"
 
 bench:  ## measure beside Apache Kafka (needs Java and Maven); writes benches/RESULTS.md
 	@$(PYTHON) tools/environment.py test $(VENV)
