@@ -9,6 +9,7 @@ import gc
 import importlib.util
 import os
 import shutil
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -96,6 +97,14 @@ def _clean_environment() -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)  # Fixtures start brokers too.
 def pytest_runtest_setup(item: pytest.Item) -> None:
     LAUNCHER.enabled = _FORK and not item.get_closest_marker("no_fork")
+
+
+@pytest.fixture
+def stop() -> Iterator[threading.Event]:
+    """Ends the test's load. It is set at the latest when the test fails, so that later tests get none."""
+    event = threading.Event()
+    yield event
+    event.set()
 
 
 @pytest.fixture

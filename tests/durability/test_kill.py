@@ -74,11 +74,10 @@ class Observer(threading.Thread):
 
 
 @pytest.mark.parametrize("run", range(RUNS))
-def test_kill_under_load(site: Site, run: int) -> None:
+def test_kill_under_load(site: Site, run: int, stop: threading.Event) -> None:
     if run % RUNS_PER_TOPIC == 0 and run:
         site.begin_again(site.reference.create_topic(f"ledger-{run}", PARTITIONS, SETTINGS))
     chance = random.Random(run)
-    stop = threading.Event()
     loads = [Load(site, f"{run}.{number}", run, stop) for number in range(PRODUCERS)]
     observer = Observer(site, stop)
     before = site.ledger.acknowledged

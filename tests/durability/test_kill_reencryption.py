@@ -70,11 +70,10 @@ def rewritten(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rewritten]:
 
 
 @pytest.mark.parametrize("run", range(RUNS))
-def test_kill_during_re_encryption(rewritten: Rewritten, run: int) -> None:
+def test_kill_during_re_encryption(rewritten: Rewritten, run: int, stop: threading.Event) -> None:
     site, chance = rewritten.site, random.Random(f"reencryption {run}")
     if run % RUNS_PER_TOPIC == 0:
         rewritten.begin_again(run)
-    stop = threading.Event()
     load = Load(site, f"{run}.0", run, stop)
     before = site.ledger.acknowledged
     load.start()
