@@ -30,11 +30,11 @@ def _one_at_a_time():
 
 @pytest.fixture
 def manual(tmp_path):
-    broker = ShippedBroker(tmp_path / "rivven", extra={"storage": {"encryption": {"enabled": True}}})
-    with broker.unharmed():
+    with ShippedBroker(tmp_path / "rivven", extra={"storage": {"encryption": {"enabled": True}}}) as broker:
         manual = Manual(broker, tmp_path)
         yield manual
         manual.end_tools()
+        broker.end()
 
 
 @pytest.fixture
