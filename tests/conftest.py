@@ -9,6 +9,7 @@ import gc
 import importlib.util
 import os
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -64,7 +65,8 @@ def pytest_collection() -> Any:
         return (yield)
     finally:
         gc.collect()
-        gc.freeze()
+        if sys.version_info < (3, 14):  # There Hypothesis would miss the frozen owner of its random source.
+            gc.freeze()
         gc.enable()
 
 
