@@ -75,6 +75,11 @@ class Leader(Partition):
         self.world.loop.call_later(self.world.delay(0.01), self.commit, self.log_end_offset)
         return self.log_end_offset - 1
 
+    def check_online(self):
+        """A real partition lives on and shows its new epoch to a guard. This one would show the old."""
+        if not self.leads:
+            raise NotLeaderOrFollower
+
     def commit(self, end):
         if self.world.leaders[self.topic_name] is self:
             self._advance(self.log, end)
