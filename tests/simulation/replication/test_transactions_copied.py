@@ -55,6 +55,18 @@ async def test_every_copy_syncs_a_transaction_whatever_flush_messages_says(world
     await assert_all_show(world, b"yes")
 
 
+@simulated
+async def test_a_guard_from_an_earlier_leader_epoch_does_not_hold(world):
+    await world.topic()
+    await world.whole()
+    copy = world.copy(1)
+    guard = copy.transaction_guard()
+    assert copy.guard_holds(guard, 7)
+    world.fence(1)
+    await world.until(lambda: not copy.leads)
+    assert world.copy(1) is copy and not copy.guard_holds(guard, 7)
+
+
 async def miss_a_marker(world):
     await world.topic(cleanup_policy="compact")
     await write(world, data(7, b"no"))
