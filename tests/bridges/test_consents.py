@@ -37,7 +37,7 @@ from tests.shipped.browser import CHROMIUM
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 
@@ -513,7 +513,7 @@ def test_the_manuals_commands_give_and_end_a_consent(source, target, tmp_path):
 @pytest.mark.nightly
 def test_a_released_version_is_refused_as_a_source(target, tmp_path):
     old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    old.program = program_of(RELEASED, tmp_path)
+    old.program = program_of(SECOND_RELEASE, tmp_path)
     made = execute(
         [old.program, "server", "init", "--config", old.config_path, "--admin", "admin", "-o", "json"]
     )

@@ -5,7 +5,7 @@ import pytest
 from rivven_client.failures import ClientFailed
 from tests.cluster.served import coordinator, throttles, write
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.tenants import api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -41,7 +41,7 @@ def test_a_slow_move_lets_others_pass_outlives_the_controller_and_ends_once_it_i
 @pytest.mark.nightly
 def test_beside_a_released_node_throttles_are_refused_and_lag_is_measured(tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", 2)
-    cluster[2].program = program_of(RELEASED, tmp_path)
+    cluster[2].program = program_of(SECOND_RELEASE, tmp_path)
     cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 1)\n")
     with cluster:
         topic = cluster.create_topic(replicas=[[2, 1]])

@@ -11,6 +11,7 @@ from itertools import count
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS
 from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -27,20 +28,21 @@ from tests.shipped.broker import ADMIN, FOR_EARLIER_COMMITS
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import RELEASED, SECOND_RELEASE, program_of
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
 
 LAST_OF_LEVEL_1 = "a1b1fa5"
 LAST_WITHOUT_RUSTLS = "9ccbc39d"
+LATER_LEVEL = LEVELS[1] + 1
 
 # A later version is this one with other numbers.
 LATER_VERSION = """
 import rivven
 rivven.__version__ = "99.0.0"
 from rivven.cluster.metadata import nodes
-nodes.LEVELS = (1, 7)
+nodes.LEVELS = (1, nodes.LEVELS[1] + 1)
 from rivven.peers import login
 login.VERSIONS = ({oldest}, 2)
 """
@@ -63,7 +65,7 @@ def refusal(node):
     return node.logged()[before:]
 
 
-def raise_level(cluster, level=7):
+def raise_level(cluster, level=LATER_LEVEL):
     update = m.UpdateFeaturesRequest.FeatureUpdateKey(
         feature="rivven.cluster.version", max_version_level=level
     )
@@ -112,13 +114,13 @@ def transactions(connections, topic):
         until(lambda: committed_values(client, topic) == [b"%d" % number for number in committed])
 
 
-def test_the_released_version_is_upgraded_node_by_node_under_load(tmp_path, java):
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("commit", [RELEASED, SECOND_RELEASE])
+def test_a_released_version_is_upgraded_node_by_node_under_load(tmp_path, java, commit):
     """Last, one node goes back: until the level is raised, the released version reads what this one wrote."""
     kinds = ("consumer", "share", "streams")
     patient = {f"group.{kind}.{end}session.timeout.ms": 600_000 for kind in kinds for end in ("", "max.")}
-    cluster = encrypted_nodes_of(
-        RELEASED, tmp_path, patient | {"group.streams.initial.rebalance.delay.ms": 0}
-    )
+    cluster = encrypted_nodes_of(commit, tmp_path, patient | {"group.streams.initial.rebalance.delay.ms": 0})
     released = cluster[1].program
     with cluster, Workload(cluster, java) as load:
         connections = [node.connection(PROTOCOL) for node in cluster.nodes.values()]
@@ -149,7 +151,7 @@ def test_the_released_version_is_upgraded_node_by_node_under_load(tmp_path, java
 
 
 def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
-    cluster = encrypted_nodes_of(RELEASED, tmp_path, {})
+    cluster = encrypted_nodes_of(SECOND_RELEASE, tmp_path, {})
     cluster[2].program, cluster[3].program = program_of(LAST_WITHOUT_RUSTLS, tmp_path), RIVVEN
     cluster.add(4)
     engines = {3: "rustls", 4: "ssl"}
@@ -170,7 +172,9 @@ def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
 def test_a_rolling_upgrade_under_load(tmp_path, java):
     with three_racks(tmp_path) as cluster, Workload(cluster, java) as load:
         for node in cluster.nodes:
-            cluster.until(lambda: "not all nodes know level 7" in raise_level(cluster), "a refusal")
+            cluster.until(
+                lambda: f"not all nodes know level {LATER_LEVEL}" in raise_level(cluster), "a refusal"
+            )
             load.burst()
             cluster.patch(node, LATER_VERSION.format(oldest=1))
             cluster[node].restart()
@@ -178,10 +182,10 @@ def test_a_rolling_upgrade_under_load(tmp_path, java):
             load.wait_for_producers()
             load.check()
         load.burst()
-        cluster.until(lambda: raise_level(cluster) == "raised", "level 7")
+        cluster.until(lambda: raise_level(cluster) == "raised", "the later level")
         assert cluster[3].stop() == 0
         later, cluster[3].program = cluster[3].program, RIVVEN
-        assert "the cluster is at level 7" in refusal(cluster[3])
+        assert f"the cluster is at level {LATER_LEVEL}" in refusal(cluster[3])
         cluster[3].program = later
         cluster.start()
         load.check()

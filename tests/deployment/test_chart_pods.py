@@ -20,7 +20,7 @@ from tests.deployment.pods import CHECKOUT, stop
 from tests.deployment.programs import by_name, program, required, run
 from tests.deployment.releases import INSIDE, OUTSIDE, HookFailed, release_in
 from tests.deployment.sites import section
-from tests.shipped.earlier import RELEASED, export
+from tests.shipped.earlier import SECOND_RELEASE, export
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.no_fork, pytest.mark.timeout(900)]
 
@@ -196,9 +196,9 @@ def test_one_node_grows_into_three_racks(release):
 
 @pytest.mark.nightly
 def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(release):
-    old = release.directory / RELEASED
-    if not export(RELEASED, old):
-        pytest.skip(f"this checkout lacks the history with commit {RELEASED}")
+    old = release.directory / SECOND_RELEASE
+    if not export(SECOND_RELEASE, old):
+        pytest.skip(f"this checkout lacks the history with commit {SECOND_RELEASE}")
     made = by_name(run(program("helm"), "template", "rivven", ROOT / "k8s/chart", "--set=layout=cluster"))
     for name in ("rivven-certificate", "rivven-admin"):
         release.store(made[f"Secret/{name}"])

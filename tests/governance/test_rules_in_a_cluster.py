@@ -13,7 +13,7 @@ from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, record
 from tests.shipped.tenants import admin_of, rivven_as
 
@@ -59,7 +59,7 @@ def test_every_node_has_the_rules_when_apply_returns(tmp_path):
 
 @pytest.mark.nightly
 def test_rules_and_the_right_to_unmask_wait_for_the_last_older_node(tmp_path):
-    cluster, released = ShippedCluster(tmp_path, 2), program_of(RELEASED, tmp_path)
+    cluster, released = ShippedCluster(tmp_path, 2), program_of(SECOND_RELEASE, tmp_path)
     older, newer = cluster[1], cluster[2]
     execute(["rm", "-r", *older.directory.glob("broker-data*")], check=True)
     init = ["server", "init", "--config", older.config_path, "--admin", ADMIN, "-o", "json"]

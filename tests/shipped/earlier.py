@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "c8cf2fad"
+RELEASED = "b705b5c1"
+SECOND_RELEASE = "c8cf2fad"
+"""It knows cluster level 3: no tenants, rules on data, throttles or bridges."""
 ROOT = Path(__file__).parents[2]
 
 

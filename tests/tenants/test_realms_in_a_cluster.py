@@ -19,14 +19,14 @@ from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
 
 
 def test_tenants_wait_for_the_last_older_node(tmp_path):
-    cluster, released = ShippedCluster(tmp_path, 2), program_of(RELEASED, tmp_path)
+    cluster, released = ShippedCluster(tmp_path, 2), program_of(SECOND_RELEASE, tmp_path)
     older, newer = cluster[1], cluster[2]
     execute(["rm", "-r", *older.directory.glob("broker-data*")], check=True)
     init = ["server", "init", "--config", older.config_path, "--admin", ADMIN, "-o", "json"]

@@ -1,118 +1,499 @@
-# What programs and people rely on, as released with c8cf2fad: an entry may join, none may leave.
+# What programs and people rely on, as released with b705b5c1: an entry may join, none may leave.
 
 commands:
-  rivven: --admin-url --bootstrap-server --command-config --profile --timeout --version
-  acl: ""
-  acl add: --action --allow --deny --dry-run --host --output --pattern --principal --resource -o
-  acl list: --all-matching --output --principal --resource -o
-  acl remove: --action --allow --deny --dry-run --output --pattern --principal --resource --yes -o -y
-  audit: ""
-  audit export: --action --format --principal --resource --result --since --type --until
-  audit search: --action --limit --output --principal --remote --resource --result --since --type --until -o
-  audit tail: >-
-    --action --follow --lines --output --principal --remote --resource --result --since --type --until -f -n
-    -o
-  audit verify: --head --key --output -o
-  auth: ""
-  auth hash-password: --argon2id --iterations --mechanism --output --password-file -o
-  auth token: ""
-  auth token create: --allow-cidr --name --output --owner --scope --ttl -o
-  auth token list: --all --output --owner -o
-  auth token revoke: --dry-run --output --yes -o -y
-  auth token rotate: --output --overlap -o
-  authz: ""
-  authz explain: >-
-    --action --client-id --from-address --group --listener --mechanism --output --principal --resource -o
-  authz replay: --acls --audit-log --limit --output --policies --rbac --roles --schema --since -o
-  authz show: --output -o
-  authz test: --acls --output --policies --rbac --roles --schema -o
-  authz who-can: --from-address --output -o
-  bench: ""
-  bench connections: --bootstrap --connections --idle --output --partitions --seconds --size --topic -o -p
-  bench fetch: --bootstrap --output --partitions --records --size --topic -o -p
-  bench latency: --bootstrap --output --partitions --rate --seconds --size --topic -o -p
-  bench produce: --bootstrap --compression --output --partitions --seconds --size --topic -o -p
-  cluster: ""
-  cluster admit: --dry-run --fingerprint --output --yes -o -y
-  cluster dev: --data-dir --nodes --port --restart-after
-  cluster drain: --dry-run --no-wait --output --undo --within -o
-  cluster elect: --dry-run --output --topic --unclean --yes -o -y
-  cluster info: --output -o
-  cluster join: --config --processes --ready-file
-  cluster rebalance: --at-once --dry-run --output --within --yes -o -y
-  cluster recover: --config --dry-run --output --yes -o -y
-  cluster remove: --dry-run --force --output --yes -o -y
-  cluster replace: --dry-run --force --output --yes -o -y
-  cluster secret: --output -o
-  cluster status: --output --wait --within -o
-  cluster upgrade: --dry-run --output --yes -o -y
-  completion: ""
-  config: ""
-  config check: --dev --keys-only --output -o
-  config defaults: --output -o
-  config show: --dev --output -o
-  consume: >-
-    --count --exit-at-end --follow --format --from-beginning --grep --group --headers --keys --offset --output
-    --partition --since -f -n -o -p
-  doctor: --output --topic -o
-  group: ""
-  group delete: --dry-run --output --yes -o -y
-  group describe: --output --streams -o
-  group list: --output --streams -o
-  group reset-offsets: >-
-    --dry-run --output --shift-by --to-earliest --to-latest --to-offset --to-time --topic --yes -o -y
-  keys: ""
-  keys certificate: --output -o
-  keys certificates: --output -o
-  keys export-public-key: --key-id --output --signing -o
-  keys init: --config --output -o
-  keys list: --output --topics -o
-  keys reencrypt: --follow --output --topic -o
-  keys rewrap: --output -o
-  keys rotate: --key --output --secret --signing -o
-  keys shred: --accept-plaintext-history --certificate --output --topic --yes -o -y
-  keys start-over: --output --topic --yes -o -y
-  keys verify-certificate: --output --public-key -o
-  log: ""
-  log dump: --output --records -o
-  log repair: --log-start --output --position --remove-cut --yes -o -y
-  log verify: --output -o
-  policy: ""
-  policy check: --output --rbac --schema -o
-  policy list: --output -o
-  policy schema: --output -o
-  produce: >-
-    --compression --file --header --json --keep-partitions --key --key-separator --output --partition
-    --tombstone -k -o -p
-  profile: ""
-  profile create: >-
-    --admin-url --bootstrap-server --ca --cert --from --key --no-tls --output --password-env --password-file
-    --replace --set --tls --use --user -o
-  profile list: --output -o
-  profile use: --output -o
-  quota: ""
-  quota list: --output -o
-  quota remove: --client-id --ip --output --topic --user -o
-  quota set: --client-id --ip --output --topic --user -o
-  revocation: ""
-  revocation add: >-
-    --certificate --fingerprint --forget-after --issued-before --issuer --jti --output --reason --serial
-    --subject -o
-  revocation list: --output -o
-  revocation remove: --output --yes -o -y
-  role: ""
-  role create: --description --output --permission --replace -o
-  role delete: --dry-run --output --yes -o -y
-  role describe: --output -o
-  role grant: --output -o
-  role list: --output -o
-  role revoke: --output -o
+  rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
   server: --config --data-dir --dev --port --processes --ready-file
   server init: --admin --config --data-dir --output -o
   server reset-password: --config --data-dir --output --user -o
-  session: ""
-  session kill: --dry-run --output --principal --yes -o -y
-  session list: --output --principal -o
+  topic: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  topic add-partitions: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o
+  topic alter: >-
+    --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --profile
+    --replicas --set --tenant --timeout --unset -o
+  topic create: >-
+    --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --partitions
+    --profile --replication-factor --tenant --timeout --validate-only -o -p -r
+  topic delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  topic describe: >-
+    --admin-url --all-settings --bootstrap-server --command-config --namespace --output --profile --tenant
+    --timeout -o
+  topic export: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --to
+    --unmask -o
+  topic exports: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  topic import: >-
+    --admin-url --as --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  topic imports: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  topic list: >-
+    --admin-url --bootstrap-server --command-config --internal --namespace --output --profile --tenant
+    --timeout -o
+  topic trim: >-
+    --admin-url --all --before --bootstrap-server --command-config --dry-run --namespace --offset --output
+    --partition --profile --tenant --timeout --yes -o -p -y
+  topic unexport: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --to -o
+  topic unimport: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  produce: >-
+    --admin-url --bootstrap-server --command-config --compression --context --encode --encode-keys --file
+    --header --json --keep-partitions --key --key-separator --key-subject --namespace --output --partition
+    --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p
+  consume: >-
+    --admin-url --bootstrap-server --command-config --context --count --decode --exit-at-end --follow --format
+    --from-beginning --grep --group --headers --keys --namespace --offset --output --partition --profile --raw
+    --since --tenant --timeout -f -n -o -p
+  group: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  group delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  group describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --streams --tenant
+    --timeout -o
+  group list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --streams --tenant
+    --timeout -o
+  group reset-offsets: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --shift-by
+    --tenant --timeout --to-earliest --to-latest --to-offset --to-time --topic --yes -o -y
+  transaction: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  transaction abort: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  transaction delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --prefix --profile --tenant
+    --timeout --unused-for --yes -o -y
+  transaction describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  transaction list: >-
+    --admin-url --all --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  cache: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  cache create: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --partitions --profile --tenant
+    --timeout --ttl -o -p
+  cache delete: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  cache get: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  cache list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  cache put: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --ttl -o
+  cache remove: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  schema: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  schema check: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
+    --reference --tenant --timeout --type --version -o
+  schema compatibility: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --output --policy --profile --reset
+    --set --tenant --timeout -o
+  schema contexts: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  schema delete: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --output --permanent --profile
+    --tenant --timeout --version --yes -o -y
+  schema diff: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --output --profile --tenant
+    --timeout -o
+  schema get: >-
+    --admin-url --bootstrap-server --command-config --context --deleted --id --namespace --output --profile
+    --tenant --timeout --version -o
+  schema import: >-
+    --admin-url --bootstrap-server --command-config --dry-run --from --from-ca --from-certificate
+    --from-password-file --from-token-file --from-user --keep-settings --namespace --output --profile --tenant
+    --timeout -o
+  schema list: >-
+    --admin-url --bootstrap-server --command-config --context --deleted --namespace --output --prefix
+    --profile --tenant --timeout -o
+  schema mode: >-
+    --admin-url --bootstrap-server --command-config --context --force --namespace --output --profile --reset
+    --set --tenant --timeout -o
+  schema register: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
+    --reference --tenant --timeout --type -o
+  schema versions: >-
+    --admin-url --bootstrap-server --command-config --context --deleted --namespace --output --profile
+    --tenant --timeout -o
+  connect: --admin-url --bootstrap-server --command-config --config --namespace --profile --tenant --timeout
+  apply: >-
+    --admin-url --allow-delete --bootstrap-server --command-config --dry-run --file --name --namespace
+    --output --profile --prune --tenant --timeout -f -o
+  export: --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  top: >-
+    --admin-url --bootstrap-server --command-config --count --internal --interval --namespace --output
+    --profile --tenant --timeout -n -o
+  bench: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  bench connections: >-
+    --admin-url --bootstrap --bootstrap-server --command-config --connections --idle --namespace --output
+    --partitions --profile --seconds --size --tenant --timeout --topic -o -p
+  bench fetch: >-
+    --admin-url --bootstrap --bootstrap-server --command-config --namespace --output --partitions --profile
+    --records --size --tenant --timeout --topic -o -p
+  bench latency: >-
+    --admin-url --bootstrap --bootstrap-server --command-config --namespace --output --partitions --profile
+    --rate --seconds --size --tenant --timeout --topic -o -p
+  bench produce: >-
+    --admin-url --bootstrap --bootstrap-server --command-config --compression --namespace --output
+    --partitions --profile --seconds --size --tenant --timeout --topic -o -p
+  doctor: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topic
+    -o
+  profile: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  profile create: >-
+    --admin-url --bootstrap-server --ca --cert --command-config --from --key --namespace --no-tls --output
+    --password-env --password-file --profile --replace --set --tenant --timeout --tls --use --user -o
+  profile delete: --output --yes -o -y
+  profile list: --output -o
+  profile use: --output -o
+  cluster: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  cluster admit: >-
+    --admin-url --bootstrap-server --command-config --dry-run --fingerprint --namespace --output --profile
+    --tenant --timeout --yes -o -y
+  cluster dev: --data-dir --nodes --port --restart-after
+  cluster drain: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --no-wait --output --profile
+    --tenant --throttle --timeout --undo --within -o
+  cluster elect: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --topic --unclean --yes -o -y
+  cluster info: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  cluster join: --config --data-dir --processes --ready-file
+  cluster rebalance: >-
+    --admin-url --at-once --bootstrap-server --command-config --dry-run --namespace --output --profile
+    --tenant --throttle --timeout --within --yes -o -y
+  cluster recover: --config --data-dir --dry-run --output --yes -o -y
+  cluster remove: >-
+    --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  cluster replace: >-
+    --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  cluster restore: --config --data-dir --dry-run --force --keyring --output --without -o
+  cluster secret: --output -o
+  cluster shrink: >-
+    --admin-url --bootstrap-server --command-config --dry-run --if-installed --namespace --output --profile
+    --tenant --timeout --to --within --yes -o -y
+  cluster status: >-
+    --admin-url --bootstrap-server --command-config --namespace --nodes --output --profile --tenant --timeout
+    --wait --within -o
+  cluster upgrade: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  bridge: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  bridge allow: >-
+    --admin-url --bootstrap-server --client-dir --command-config --groups --namespace --output --profile
+    --region --tenant --timeout --topics --ttl --unmask -o
+  bridge consents: >-
+    --admin-url --all --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge create: >-
+    --admin-url --bootstrap-server --command-config --dry-run --from --groups --into --namespace --output
+    --profile --source-region --tenant --timeout --topics -o
+  bridge delete: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  bridge list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge pause: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge promote: >-
+    --admin-url --bootstrap-server --command-config --force --namespace --output --profile --tenant --timeout
+    --wait -o
+  bridge resume: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge revoke: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  bridge status: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge update: >-
+    --admin-url --bootstrap-server --command-config --from --groups --namespace --output --profile --tenant
+    --timeout --topics -o
+  remote: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  remote status: >-
+    --admin-url --bootstrap-server --command-config --config --namespace --output --profile --tenant --timeout
+    -o
+  remote verify: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --quick --tenant --timeout
+    --topic -o
+  tenant: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  tenant alter: >-
+    --admin-url --any-network --any-region --bootstrap-server --command-config --display-name
+    --key-rotation-days --namespace --network --output --profile --quota --region --remove-quota --tenant
+    --timeout -o
+  tenant create: >-
+    --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --display-name
+    --invite --issuers --key --key-rotation-days --namespace --network --output --password-file --profile
+    --quota --region --tenant --timeout -o
+  tenant delete: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  tenant describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  tenant erase: >-
+    --admin-url --bootstrap-server --certificate --command-config --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  tenant initialize: >-
+    --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --invitation-file
+    --issuers --namespace --output --password-file --profile --tenant --timeout -o
+  tenant issuer: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  tenant issuer add: >-
+    --admin-url --algorithm --audience --bootstrap-server --ca-file --clock-skew-secs --command-config
+    --discovery-url --group-prefix --group-role --groups-claim --jwks-refresh-secs --jwks-url --namespace
+    --output --prefix --profile --subject-claim --tenant --timeout --token-type -o
+  tenant issuer list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  tenant issuer remove: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  tenant list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  tenant recover-admin: >-
+    --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --invite --issuers
+    --namespace --output --password-file --profile --tenant --timeout --yes -o -y
+  tenant resume: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  tenant rotate-key: >-
+    --admin-url --bootstrap-server --command-config --namespace --now --output --profile --tenant --timeout -o
+  tenant suspend: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  tenant usage: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  namespace: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  namespace alter: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --quota --remove-quota
+    --tenant --timeout -o
+  namespace create: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --quota --tenant --timeout
+    -o
+  namespace delete: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  namespace describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  namespace list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rules: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  rules apply: >-
+    --admin-url --bootstrap-server --command-config --file --namespace --output --profile --revision --tenant
+    --timeout -f -o
+  rules history: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rules list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --revision --tenant
+    --timeout -o
+  rules rollback: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rules scan: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --resume --tenant --timeout
+    -o
+  rules test: >-
+    --admin-url --as --bootstrap-server --command-config --file --limit --namespace --output --profile
+    --tenant --timeout --topic --value -f -o
+  wasm: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  wasm distrust: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  wasm import: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  wasm key: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  wasm keygen: --output -o
+  wasm list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --revoked --tenant
+    --timeout -o
+  wasm remove: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout
+    --version -o
+  wasm revoke: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --reason --tenant --timeout
+    --version --yes -o -y
+  wasm sign: --key --key-password-file --name --output --to --version -o
+  wasm trust: >-
+    --admin-url --bootstrap-server --command-config --name --namespace --output --profile --tenant --timeout
+    -o
+  wasm vendors: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  transform: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  transform delete: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  transform deploy: >-
+    --admin-url --bootstrap-server --command-config --dead-letter --format --fuel --input --max-output
+    --memory --module --namespace --on-error --output --profile --start --tenant --time --timeout --version -o
+  transform list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  transform logs: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  transform test: >-
+    --format --fuel --input --json --key-separator --max-output --memory --output --time --vendor -o
+  acl: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  acl add: >-
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
+    --output --pattern --principal --profile --resource --tenant --timeout -o
+  acl list: >-
+    --admin-url --all-matching --bootstrap-server --command-config --namespace --output --principal --profile
+    --resource --tenant --timeout -o
+  acl remove: >-
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --namespace --output
+    --pattern --principal --profile --resource --tenant --timeout --yes -o -y
+  role: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  role create: >-
+    --admin-url --bootstrap-server --command-config --description --grant --namespace --output --permission
+    --profile --replace --tenant --timeout -o
+  role delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  role describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  role grant: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  role list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  role revoke: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rbac: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  rbac add: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rbac assign: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rbac list: >-
+    --admin-url --bootstrap-server --command-config --groupings --namespace --output --profile --tenant
+    --timeout -o
+  rbac remove: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  rbac unassign: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  whoami: --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  authz: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  authz explain: >-
+    --action --admin-url --bootstrap-server --client-id --command-config --from-address --group --listener
+    --mechanism --namespace --output --principal --profile --resource --tenant --timeout -o
+  authz replay: --acls --audit-log --limit --output --policies --rbac --roles --schema --since -o
+  authz show: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  authz test: --acls --output --policies --rbac --roles --schema -o
+  authz who-can: >-
+    --admin-url --bootstrap-server --command-config --from-address --namespace --output --profile --tenant
+    --timeout -o
+  user: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  user create: >-
+    --admin-url --bootstrap-server --command-config --generate --group --iterations --mechanism --namespace
+    --output --password-file --profile --replace --tenant --timeout -o
+  user delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  user demote: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  user disable: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  user enable: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  user groups: >-
+    --add --admin-url --bootstrap-server --command-config --namespace --output --profile --remove --tenant
+    --timeout -o
+  user list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  user passwd: >-
+    --admin-url --bootstrap-server --command-config --generate --iterations --mechanism --namespace --output
+    --password-file --profile --tenant --timeout -o
+  user show: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  auth: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  auth hash-password: --argon2id --iterations --mechanism --output --password-file -o
+  auth token: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  auth token create: >-
+    --admin-url --allow-cidr --bootstrap-server --command-config --name --namespace --output --owner --profile
+    --scope --tenant --timeout --ttl -o
+  auth token list: >-
+    --admin-url --all --bootstrap-server --command-config --namespace --output --owner --profile --tenant
+    --timeout -o
+  auth token revoke: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y
+  auth token rotate: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --overlap --profile --tenant
+    --timeout -o
+  policy: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  policy check: --output --rbac --schema -o
+  policy list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  policy schema: --output -o
+  audit: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  audit download: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  audit export: >-
+    --action --admin-url --bootstrap-server --command-config --format --namespace --principal --profile
+    --resource --result --since --tenant --timeout --type --until
+  audit search: >-
+    --action --admin-url --bootstrap-server --command-config --limit --namespace --node --output --principal
+    --profile --remote --resource --result --since --tenant --timeout --type --until -o
+  audit tail: >-
+    --action --admin-url --bootstrap-server --command-config --follow --lines --namespace --node --output
+    --principal --profile --remote --resource --result --since --tenant --timeout --type --until -f -n -o
+  audit verify: >-
+    --admin-url --bootstrap-server --command-config --head --key --namespace --node --output --partial
+    --profile --remote --tenant --timeout -o
+  quota: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  quota list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  quota remove: >-
+    --admin-url --bootstrap-server --client-id --command-config --ip --namespace --output --profile --tenant
+    --timeout --topic --user -o
+  quota set: >-
+    --admin-url --bootstrap-server --client-id --command-config --ip --namespace --output --profile --tenant
+    --timeout --topic --user -o
+  session: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  session kill: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --principal --profile
+    --tenant --timeout --yes -o -y
+  session list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --principal --profile --tenant
+    --timeout -o
+  revocation: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  revocation add: >-
+    --admin-url --bootstrap-server --certificate --command-config --fingerprint --forget-after --issued-before
+    --issuer --jti --namespace --output --profile --reason --serial --subject --tenant --timeout -o
+  revocation list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  revocation remove: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
+    -y
+  keys: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  keys certificate: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  keys certificates: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  keys export-public-key: >-
+    --admin-url --bootstrap-server --command-config --key-id --namespace --output --profile --signing --tenant
+    --timeout -o
+  keys init: --config --data-dir --output -o
+  keys list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topics
+    -o
+  keys reencrypt: >-
+    --admin-url --bootstrap-server --command-config --follow --namespace --output --profile --tenant --timeout
+    --topic -o
+  keys rewrap: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  keys rotate: >-
+    --admin-url --bootstrap-server --command-config --key --namespace --output --profile --secret --signing
+    --tenant --timeout -o
+  keys shred: >-
+    --accept-plaintext-history --admin-url --bootstrap-server --certificate --command-config --namespace
+    --output --profile --tenant --timeout --topic --yes -o -y
+  keys start-over: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topic
+    --yes -o -y
+  keys verify-certificate: --output --public-key -o
   tls: ""
   tls crl: --ca --ca-key --dir --out --output --passphrase-file --reason --revoke --valid-for -o
   tls expiry: --output --within -o
@@ -124,28 +505,18 @@ commands:
     --valid-for -o
   tls principal-test: --config --output --rule -o
   tls verify-config: --ca --output --within -o
-  top: --count --internal --interval --output -n -o
-  topic: ""
-  topic add-partitions: --dry-run --output -o
-  topic alter: --dry-run --output --replicas --set --unset -o
-  topic create: --config --dry-run --output --partitions --replication-factor --validate-only -o -p -r
-  topic delete: --dry-run --output --yes -o -y
-  topic describe: --all-settings --output -o
-  topic list: --internal --output -o
-  transaction: ""
-  transaction abort: --dry-run --output --yes -o -y
-  transaction describe: --output -o
-  transaction list: --all --output -o
-  user: ""
-  user create: --generate --group --iterations --mechanism --output --password-file --replace -o
-  user delete: --dry-run --output --yes -o -y
-  user demote: --output --yes -o -y
-  user disable: --output -o
-  user enable: --output -o
-  user groups: --add --output --remove -o
-  user list: --output -o
-  user passwd: --generate --iterations --mechanism --output --password-file -o
-  user show: --output -o
+  log: ""
+  log dump: --output --records -o
+  log repair: --log-start --output --position --remove-cut --yes -o -y
+  log verify: --output -o
+  config: ""
+  config check: --dev --keys-only --output -o
+  config defaults: --output -o
+  config sample: --output -o
+  config show: --dev --output -o
+  config unit: --output -o
+  version: --output -o
+  completion: ""
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -153,15 +524,27 @@ exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 
 
 routes:
   /healthz: GET
+  /livez: GET
   /metrics: GET
   /openapi.json: GET
   /readyz: GET
   /syncedz: GET
   /v1/audit/events: GET
   /v1/audit/head: GET
+  /v1/audit/keys: GET
+  /v1/audit/lines: GET
+  /v1/audit/verification: GET
   /v1/authz/explain: GET
   /v1/authz/permissions: GET
   /v1/authz/who-can: GET
+  /v1/bridge-consents: GET POST
+  /v1/bridge-consents/{name}: DELETE
+  /v1/bridges: GET POST
+  /v1/bridges/{name}: DELETE GET PATCH
+  /v1/bridges/{name}/pause: POST
+  /v1/bridges/{name}/promote: POST
+  /v1/bridges/{name}/resume: POST
+  /v1/caches/{cache}/{key}: DELETE GET PUT
   /v1/cluster: GET
   /v1/cluster/elections: POST
   /v1/cluster/nodes/{node}/admit: POST
@@ -170,7 +553,12 @@ routes:
   /v1/cluster/nodes/{node}/replace: POST
   /v1/cluster/rebalance: GET POST
   /v1/cluster/topics/{topic}/replicas: POST
+  /v1/cluster/unheard: GET
   /v1/cluster/upgrade: POST
+  /v1/exports: GET POST
+  /v1/exports/{topic}/{to_tenant}/{to_namespace}: DELETE
+  /v1/imports: GET POST
+  /v1/imports/{alias}: DELETE
   /v1/keys: GET
   /v1/keys/certificates: GET
   /v1/keys/certificates/{id}: GET
@@ -185,45 +573,92 @@ routes:
   /v1/keys/start-over: POST
   /v1/keys/topics: GET
   /v1/listeners: GET
+  /v1/marks: GET POST
   /v1/metadata: GET
   /v1/metadata/changes: GET
+  /v1/namespaces: GET
+  /v1/node-urls: GET
   /v1/policies: GET
   /v1/quotas: GET POST
+  /v1/remote: GET
+  /v1/remote/verify: POST
   /v1/revocations: GET POST
   /v1/revocations/{id}: DELETE
   /v1/roles: GET POST
   /v1/roles/{name}: DELETE GET PUT
   /v1/roles/{name}/members: GET POST
   /v1/roles/{name}/members/{member}: DELETE
+  /v1/rules: GET PUT
+  /v1/rules/findings: GET
+  /v1/rules/revisions: GET
+  /v1/rules/rollback: POST
+  /v1/rules/scan/{topic}: GET
+  /v1/rules/test: POST
   /v1/sessions: GET
   /v1/sessions/{id}: DELETE
   /v1/streams-groups: GET
   /v1/streams-groups/{id}: GET
+  /v1/tenants: GET POST
+  /v1/tenants/{tenant}: DELETE GET PATCH
+  /v1/tenants/{tenant}/.well-known/jwks.json: GET
+  /v1/tenants/{tenant}/erase: POST
+  /v1/tenants/{tenant}/idp-issuers: GET POST
+  /v1/tenants/{tenant}/idp-issuers/{issuer}: DELETE
+  /v1/tenants/{tenant}/initialize: POST
+  /v1/tenants/{tenant}/metrics: GET
+  /v1/tenants/{tenant}/namespaces: POST
+  /v1/tenants/{tenant}/namespaces/{namespace}: DELETE GET PATCH
+  /v1/tenants/{tenant}/namespaces/{namespace}/usage: GET
+  /v1/tenants/{tenant}/rbac/groupings: DELETE GET POST
+  /v1/tenants/{tenant}/rbac/policies: DELETE GET POST
+  /v1/tenants/{tenant}/recover-admin: POST
+  /v1/tenants/{tenant}/resume: POST
+  /v1/tenants/{tenant}/rotate-key: POST
+  /v1/tenants/{tenant}/suspend: POST
+  /v1/tenants/{tenant}/token: POST
+  /v1/tenants/{tenant}/token/exchange: POST
+  /v1/tenants/{tenant}/usage: GET
   /v1/tls/certificates: GET
   /v1/tokens: GET POST
   /v1/tokens/{id}: DELETE GET
   /v1/tokens/{id}/rotate: POST
+  /v1/topics/{topic}/tiers: GET
+  /v1/transaction-deletions: POST
   /v1/transactions: GET
-  /v1/transactions/{id}: GET
+  /v1/transactions/{id}: DELETE GET
   /v1/transactions/{id}/abort: POST
+  /v1/transform-assignments: POST
+  /v1/transforms: GET
+  /v1/transforms/{name}: DELETE PUT
+  /v1/transforms/{name}/credential: POST
+  /v1/transforms/{name}/logs: GET POST
+  /v1/transforms/{name}/reports: POST
   /v1/users: GET POST
   /v1/users/{name}: DELETE GET PATCH
   /v1/users/{name}/password: PUT
+  /v1/users/{name}/password/compare: POST
+  /v1/wasm/key: GET
+  /v1/wasm/modules: GET POST
+  /v1/wasm/modules/{name}/{version}: DELETE GET
+  /v1/wasm/revocations: GET POST
+  /v1/wasm/vendors: GET POST
+  /v1/wasm/vendors/{key_id}: DELETE
   /v1/whoami: GET
 
 configuration: >-
-  admin.allowed_cidrs admin.bind admin.console admin.enabled admin.names admin.tls.ca_path admin.tls.cert_path
-  admin.tls.certificates admin.tls.certificates[].cert_path admin.tls.certificates[].key_password
-  admin.tls.certificates[].key_path admin.tls.ciphers admin.tls.client_auth admin.tls.crl_expired
-  admin.tls.crl_path admin.tls.key_password admin.tls.key_path admin.tls.min_version admin.tls.sni
-  admin.tls.sni.NAME.cert_path admin.tls.sni.NAME.key_password admin.tls.sni.NAME.key_path audit.allowed
-  audit.enabled audit.events audit.format audit.fsync_interval_ms audit.log_path audit.output
-  audit.output[].address audit.output[].bootstrap_servers audit.output[].ca_path audit.output[].facility
-  audit.output[].mechanism audit.output[].options audit.output[].password audit.output[].path
-  audit.output[].required audit.output[].security_protocol audit.output[].topic audit.output[].transport
-  audit.output[].type audit.output[].username audit.overflow audit.queue_events audit.retention.max_age_days
-  audit.retention.max_files audit.rotation.max_age_hours audit.rotation.max_bytes auth.mechanism
-  auth.mtls.denied auth.mtls.denied_file auth.mtls_mapping.prefix auth.mtls_mapping.rules
+  admin.allowed_cidrs admin.bind admin.console admin.enabled admin.names admin.sso.client_id
+  admin.sso.client_secret admin.sso.issuer admin.sso.label admin.sso.redirect_url admin.sso.scopes
+  admin.tls.ca_path admin.tls.cert_path admin.tls.certificates admin.tls.certificates[].cert_path
+  admin.tls.certificates[].key_password admin.tls.certificates[].key_path admin.tls.ciphers
+  admin.tls.client_auth admin.tls.crl_expired admin.tls.crl_path admin.tls.key_password admin.tls.key_path
+  admin.tls.min_version admin.tls.sni admin.tls.sni.NAME.cert_path admin.tls.sni.NAME.key_password
+  admin.tls.sni.NAME.key_path audit.allowed audit.enabled audit.events audit.format audit.fsync_interval_ms
+  audit.log_path audit.output audit.output[].address audit.output[].bootstrap_servers audit.output[].ca_path
+  audit.output[].facility audit.output[].mechanism audit.output[].options audit.output[].password
+  audit.output[].path audit.output[].required audit.output[].security_protocol audit.output[].topic
+  audit.output[].transport audit.output[].type audit.output[].username audit.overflow audit.queue_events
+  audit.retention.max_age_days audit.retention.max_files audit.rotation.max_age_hours audit.rotation.max_bytes
+  auth.mechanism auth.mtls.denied auth.mtls.denied_file auth.mtls_mapping.prefix auth.mtls_mapping.rules
   auth.mtls_mapping.type auth.oidc.issuers auth.oidc.issuers[].algorithms auth.oidc.issuers[].audiences
   auth.oidc.issuers[].ca_path auth.oidc.issuers[].clock_skew_secs auth.oidc.issuers[].discovery_url
   auth.oidc.issuers[].group_prefix auth.oidc.issuers[].group_roles auth.oidc.issuers[].groups_claim
@@ -237,18 +672,26 @@ configuration: >-
   authorization.shadow.cedar.policy_dir authorization.shadow.cedar.schema_path authorization.shadow.rbac.file
   authorization.shadow.super_users authorization.super_users auto.create.topics.enable broker cleanup.policy
   client_metrics.authorization client_metrics.ca_path client_metrics.endpoint cluster.accepted_secret
-  cluster.enrolment cluster.isolated cluster.join cluster.listener.advertised cluster.listener.bind
-  cluster.secret cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path
-  cluster.tls.key_password cluster.tls.key_path cluster.voters compression.type
+  cluster.balance cluster.balance_bytes_per_sec cluster.balance_down_secs cluster.balance_full_percent
+  cluster.balance_moves cluster.balance_pause_secs cluster.data_residency.allow_cross_region
+  cluster.data_residency.allowed_regions cluster.enrolment cluster.former_region cluster.found
+  cluster.isolated cluster.join cluster.listener.advertised cluster.listener.bind cluster.lost_disk
+  cluster.region cluster.secret cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path
+  cluster.tls.key_password cluster.tls.key_path cluster.transport cluster.voters compression.type
   connection.failed.authentication.delay.ms connections.max.idle.ms connections.max.reauth.ms data_dir
-  default.replication.factor delegation.token.expiry.time.ms delegation.token.max.lifetime.ms
-  delete.retention.ms delete.topic.enable encryption.enabled encryption.key fetch.max.bytes
-  file.delete.delay.ms flush.messages flush.ms group.consumer.assignors group.consumer.heartbeat.interval.ms
-  group.consumer.max.heartbeat.interval.ms group.consumer.max.session.timeout.ms group.consumer.max.size
-  group.consumer.migration.policy group.consumer.min.heartbeat.interval.ms
-  group.consumer.min.session.timeout.ms group.consumer.session.timeout.ms group.initial.rebalance.delay.ms
-  group.max.session.timeout.ms group.max.size group.min.session.timeout.ms group.share.delivery.count.limit
-  group.share.heartbeat.interval.ms group.share.max.heartbeat.interval.ms
+  data_governance.pii_detection.actions data_governance.pii_detection.actions[].severity
+  data_governance.pii_detection.actions[].type data_governance.pii_detection.enabled
+  data_governance.pii_detection.patterns data_governance.pii_detection.patterns[].check
+  data_governance.pii_detection.patterns[].name data_governance.pii_detection.patterns[].regex
+  data_governance.pii_detection.patterns[].severity default.replication.factor delegation.token.expiry.time.ms
+  delegation.token.max.lifetime.ms delete.retention.ms delete.topic.enable encryption.enabled encryption.key
+  fetch.max.bytes file.delete.delay.ms flush.messages flush.ms group.consumer.assignors
+  group.consumer.heartbeat.interval.ms group.consumer.max.heartbeat.interval.ms
+  group.consumer.max.session.timeout.ms group.consumer.max.size group.consumer.migration.policy
+  group.consumer.min.heartbeat.interval.ms group.consumer.min.session.timeout.ms
+  group.consumer.session.timeout.ms group.initial.rebalance.delay.ms group.max.session.timeout.ms
+  group.max.size group.members.max.bytes group.min.session.timeout.ms group.offsets.max.bytes
+  group.share.delivery.count.limit group.share.heartbeat.interval.ms group.share.max.heartbeat.interval.ms
   group.share.max.record.lock.duration.ms group.share.max.session.timeout.ms group.share.max.share.sessions
   group.share.max.size group.share.min.heartbeat.interval.ms group.share.min.record.lock.duration.ms
   group.share.min.session.timeout.ms group.share.partition.max.record.locks
@@ -257,11 +700,12 @@ configuration: >-
   group.streams.max.session.timeout.ms group.streams.max.size group.streams.max.standby.replicas
   group.streams.min.heartbeat.interval.ms group.streams.min.session.timeout.ms
   group.streams.num.standby.replicas group.streams.session.timeout.ms index.interval.bytes insecure
-  limits.connection_timeout_secs limits.handshake_timeout_secs limits.idle_timeout_secs limits.max_batch_size
-  limits.max_connections limits.max_connections_per_ip limits.max_key_size limits.max_message_size
-  limits.rate_limit_per_ip limits.request_memory_bytes limits.requests_in_flight_per_connection
-  limits.response_memory_bytes listeners[].advertised listeners[].allowed_cidrs listeners[].bind
-  listeners[].name listeners[].protocol listeners[].sasl listeners[].tls log.cleaner.backoff.ms
+  limits.cache_memory_bytes limits.connection_timeout_secs limits.handshake_timeout_secs
+  limits.idle_timeout_secs limits.max_batch_size limits.max_connections limits.max_connections_per_ip
+  limits.max_key_size limits.max_message_size limits.rate_limit_per_ip limits.request_memory_bytes
+  limits.requests_in_flight_per_connection limits.response_memory_bytes listeners[].advertised
+  listeners[].allowed_cidrs listeners[].bind listeners[].name listeners[].namespace listeners[].protocol
+  listeners[].sasl listeners[].tls local.retention.bytes local.retention.ms log.cleaner.backoff.ms
   log.cleaner.dedupe.buffer.size log.cleaner.delete.retention.ms log.cleaner.max.compaction.lag.ms
   log.cleaner.min.cleanable.ratio log.cleaner.min.compaction.lag.ms log.cleanup.policy log.dir.reserve.bytes
   log.encryption.enabled log.flush.interval.messages log.flush.interval.ms log.index.interval.bytes
@@ -278,32 +722,40 @@ configuration: >-
   queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
   rate_limiting.global.requests_per_second rate_limiting.per_client.burst
   rate_limiting.per_client.requests_per_second rate_limiting.per_topic.burst
-  rate_limiting.per_topic.requests_per_second replica.lag.time.max.ms retention.bytes retention.ms
-  sasl.server.max.receive.size security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes
-  segment.ms server.tls.ca_path server.tls.cert_path server.tls.certificates
-  server.tls.certificates[].cert_path server.tls.certificates[].key_password
+  rate_limiting.per_topic.requests_per_second remote.log.copy.disable remote.log.delete.on.disable
+  remote.log.storage.system.enable remote.storage.enable replica.lag.time.max.ms retention.bytes retention.ms
+  sasl.server.max.receive.size schema_registry.bind schema_registry.names security.ip_allowlist.cidrs
+  security.ip_allowlist.enabled segment.bytes segment.ms server.tls.ca_path server.tls.cert_path
+  server.tls.certificates server.tls.certificates[].cert_path server.tls.certificates[].key_password
   server.tls.certificates[].key_path server.tls.ciphers server.tls.client_auth server.tls.crl_expired
-  server.tls.crl_path server.tls.key_password server.tls.key_path server.tls.min_version server.tls.sni
-  server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
-  shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second storage.check_interval_secs
-  storage.encryption.algorithm storage.encryption.data_key_lifetime_secs storage.encryption.data_keys_max
-  storage.encryption.enabled storage.encryption.file.passphrase storage.encryption.file.path
-  storage.encryption.hot_tail_bytes storage.encryption.key_directory storage.encryption.key_rotation_days
-  storage.encryption.key_source storage.encryption.kms.access_key_id storage.encryption.kms.ca_path
-  storage.encryption.kms.deletion_days storage.encryption.kms.endpoint_url storage.encryption.kms.external_id
-  storage.encryption.kms.key_id storage.encryption.kms.provider storage.encryption.kms.region
-  storage.encryption.kms.role_arn storage.encryption.kms.secret_access_key storage.encryption.kms.timeout_secs
-  storage.encryption.options storage.encryption.provider_timeout_secs
-  storage.encryption.reencrypt_bytes_per_second storage.encryption.vault.address
-  storage.encryption.vault.auth.jwt_path storage.encryption.vault.auth.method
+  server.tls.crl_path server.tls.enabled server.tls.key_password server.tls.key_path server.tls.min_version
+  server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
+  server.tls_engine shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second
+  storage.check_interval_secs storage.encryption.algorithm storage.encryption.data_key_lifetime_secs
+  storage.encryption.data_keys_max storage.encryption.enabled storage.encryption.file.passphrase
+  storage.encryption.file.path storage.encryption.hot_tail_bytes storage.encryption.key_directory
+  storage.encryption.key_rotation_days storage.encryption.key_source storage.encryption.kms.access_key_id
+  storage.encryption.kms.ca_path storage.encryption.kms.credentials storage.encryption.kms.deletion_days
+  storage.encryption.kms.endpoint_url storage.encryption.kms.external_id storage.encryption.kms.key_id
+  storage.encryption.kms.provider storage.encryption.kms.region storage.encryption.kms.role_arn
+  storage.encryption.kms.secret_access_key storage.encryption.kms.timeout_secs storage.encryption.options
+  storage.encryption.pkcs11.key storage.encryption.pkcs11.module storage.encryption.pkcs11.pin
+  storage.encryption.pkcs11.timeout_secs storage.encryption.pkcs11.token
+  storage.encryption.provider_timeout_secs storage.encryption.reencrypt_bytes_per_second
+  storage.encryption.vault.address storage.encryption.vault.auth.jwt_path storage.encryption.vault.auth.method
   storage.encryption.vault.auth.mount storage.encryption.vault.auth.role storage.encryption.vault.auth.role_id
   storage.encryption.vault.auth.secret_id storage.encryption.vault.auth.token storage.encryption.vault.ca_path
   storage.encryption.vault.key storage.encryption.vault.mount storage.encryption.vault.namespace
-  storage.encryption.vault.timeout_secs tracing.endpoint tracing.sample_ratio transaction.max.timeout.ms
-  transaction.state.log.num.partitions transactional.id.expiration.ms unclean.leader.election.enable
-  validation.headers.max_count validation.headers.max_key_size validation.headers.max_value_size
-  validation.key.max_size validation.key.required validation.topic_name.max_length
-  validation.topic_name.pattern
+  storage.encryption.vault.timeout_secs storage.remote.access_key_id storage.remote.allow_http
+  storage.remote.backup storage.remote.backup_interval storage.remote.bucket storage.remote.ca_path
+  storage.remote.cache_bytes storage.remote.endpoint_url storage.remote.external_id storage.remote.prefix
+  storage.remote.region storage.remote.role_arn storage.remote.secret_access_key storage.remote.timeout_secs
+  tenants.issuer_networks tenants.policy_dir tenants.topic_limits tenants.topic_limits.NAME.max
+  tenants.topic_limits.NAME.min tracing.endpoint tracing.sample_ratio transaction.max.timeout.ms
+  transaction.state.log.num.partitions transactional.id.expiration.ms transactional.ids.max.bytes
+  unclean.leader.election.enable validation.headers.max_count validation.headers.max_key_size
+  validation.headers.max_value_size validation.key.max_size validation.key.required
+  validation.topic_name.max_length validation.topic_name.pattern
 
 names:
   rivven.audit.chain: AUDIT Chain GENESIS Head Line SIGNED_PREFIX line_hash split_signature with_signature

@@ -35,6 +35,7 @@ from tests.shipped.ports import free_ports
 HERE = Path(__file__).parent
 KINDS = ("one-killed", "two-processes", "three-encrypted")
 PROTOCOL = "sasl_plaintext"
+CLUSTER_SECRET = base64.b64encode(b"the secret of a test, 32 bytes..")
 TEN_MINUTES_MS = 600_000
 SETTINGS = {
     f"group.{kind}.{bound}session.timeout.ms": TEN_MINUTES_MS
@@ -71,7 +72,7 @@ class Site:
             self.cluster = cluster = ShippedCluster(
                 directory, settings=SETTINGS, protocols=(PROTOCOL,), extra=extra
             )
-            cluster.secret_path.write_bytes(base64.b64encode(b"the secret of a test, 32 bytes.."))
+            cluster.secret_path.write_bytes(CLUSTER_SECRET)
             self.brokers = list(cluster.nodes.values())
             self.homes = {key: node.data for key, node in cluster.nodes.items()}
             return
@@ -94,11 +95,8 @@ class Site:
 
     def write_node_keys(self):
         for node_id, home in self.homes.items():
-            if not home.parent.exists():
-                continue
-            home.mkdir(mode=0o700, exist_ok=True)
-            (home / "peer.key").touch(0o600)
-            (home / "peer.key").write_bytes(pki.key_pem(ec.derive_private_key(node_id, ec.SECP256R1())))
+            if home.parent.exists():
+                write_node_key(home, node_id)
 
     @contextmanager
     def running(self, program):
@@ -127,11 +125,37 @@ class Site:
             addresses = [section["listener"]["bind"] for section in self.cluster.sections.values()]
             self.cluster.change(1, join=addresses[1:])
         self.notes = json.loads((self.directory / "notes.json").read_text())
-        clock = self.directory / "clock"
-        clock.mkdir()
-        behind_ns = time.time_ns() - self.notes["ended_ns"]
-        (clock / "sitecustomize.py").write_text(EARLIER_CLOCK.format(behind_ns=behind_ns))
-        return write_program(self.directory / "rivven", clock)
+        return program_with_clock(self.directory, self.notes["ended_ns"])
+
+
+def program_with_clock(directory, start_ns):
+    """A `rivven` command whose time of day goes on from `start_ns`."""
+    clock = directory / "clock"
+    clock.mkdir()
+    (clock / "sitecustomize.py").write_text(EARLIER_CLOCK.format(behind_ns=time.time_ns() - start_ns))
+    return write_program(directory / "rivven", clock)
+
+
+def write_node_key(home, node_id):
+    home.mkdir(mode=0o700, exist_ok=True)
+    (home / "peer.key").touch(0o600)
+    (home / "peer.key").write_bytes(pki.key_pem(ec.derive_private_key(node_id, ec.SECP256R1())))
+
+
+def initialise(broker, program):
+    """Returns the administrator's password."""
+    init = ["server", "init", "--config", broker.config_path, "--admin", ADMIN, "-o", "json"]
+    return json.loads(execute([program, *init], check=True).stdout)["password"]
+
+
+def write_archive(name, directory, paths):
+    def without_secrets(member):
+        member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+        return None if Path(member.name).name in ("peer.key", "disk-reserve") else member
+
+    with tarfile.open(HERE / f"{name}.tar.xz", "w:xz") as archive:
+        for path in paths:
+            archive.add(path, str(path.relative_to(directory)), filter=without_secrets)
 
 
 def create(client, name, nodes):
@@ -198,8 +222,7 @@ def fill_groups(client, leader):
 def write(commit, kind, program, directory):
     site = Site(kind, directory)
     site.remove_stored()
-    init = ["server", "init", "--config", site.brokers[0].config_path, "--admin", ADMIN, "-o", "json"]
-    site.notes = {"password": json.loads(execute([program, *init], check=True).stdout)["password"]}
+    site.notes = {"password": initialise(site.brokers[0], program)}
     site.write_node_keys()
     with site.running(program) as client, AnyNode(site.connections[-1:]) as leader:
         nodes = list(site.homes) or [1]
@@ -216,14 +239,7 @@ def write(commit, kind, program, directory):
             else:
                 broker.end()
     (directory / "notes.json").write_text(json.dumps(site.notes | {"ended_ns": time.time_ns()}))
-
-    def without_secrets(member):
-        member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
-        return None if Path(member.name).name in ("peer.key", "disk-reserve") else member
-
-    with tarfile.open(HERE / f"{commit}-{kind}.tar.xz", "w:xz") as archive:
-        for path in (*site.stored(), directory / "notes.json"):
-            archive.add(path, str(path.relative_to(directory)), filter=without_secrets)
+    write_archive(f"{commit}-{kind}", directory, (*site.stored(), directory / "notes.json"))
 
 
 if __name__ == "__main__":

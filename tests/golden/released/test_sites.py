@@ -12,18 +12,28 @@ from tests.conformance.transactional import Transactional, committed_values, set
 from tests.durability.transacting import AnyNode, read_by_librdkafka
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import RELEASED
+from tests.shipped.earlier import RELEASED, SECOND_RELEASE
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.fixture(
-    scope="module", params=[KINDS[0], *(pytest.param(kind, marks=pytest.mark.cluster) for kind in KINDS[1:])]
-)
+ARCHIVES = [
+    pytest.param(
+        (commit, kind),
+        id=f"{commit}-{kind}",
+        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit == RELEASED),
+    )
+    for commit in (RELEASED, SECOND_RELEASE)
+    for kind in KINDS
+]
+
+
+@pytest.fixture(scope="module", params=ARCHIVES)
 def site(request, tmp_path_factory):
-    site = Site(request.param, tmp_path_factory.mktemp(request.param))
-    with site.running(site.restore(RELEASED)) as site.client:
+    commit, kind = request.param
+    site = Site(kind, tmp_path_factory.mktemp(kind))
+    with site.running(site.restore(commit)) as site.client:
         if site.cluster:
             site.cluster.wait_whole()
         yield site

@@ -1,0 +1,109 @@
+"""Tenants, a transform, a bridge and a bucket go on where the released version left them on three nodes.
+`features.py` says what the archive holds."""
+
+import shutil
+
+import pytest
+
+from tests.connect.runners import CommittedReader
+from tests.golden.released.features import OLD, TENANTS, Features
+from tests.governance.canary import masked_order, order
+from tests.remote.backups import go_on, key_store, restore, wait_for_backup
+from tests.remote.conftest import seaweed  # noqa: F401
+from tests.remote.tiered import consume, produce
+from tests.shipped.broker import ADMIN
+from tests.shipped.command import RIVVEN
+from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import admin_of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+@pytest.fixture
+def features(tmp_path, seaweed):  # noqa: F811
+    return Features(tmp_path / "features", seaweed).unpack(RELEASED)
+
+
+def values(connection, topic):
+    return [value for _, value in consume(connection, topic)[0]]
+
+
+def assert_tenants_are_kept(features):
+    for name in TENANTS:
+        tenant, notes = features.tenant(name), features.notes[name]
+        assert values(tenant.connection(), "masked-orders") == [order(n, name.encode()) for n in (1, 2)]
+        masked = values(features.cluster.connection(account=Account(*notes["reader"])), "masked-orders")
+        assert [value.decode() for value in masked] == notes["masked"]
+        with tenant.admin() as admin:
+            assert admin.schema("invoices-value")["version"] == 1
+            assert [each.committed for each in admin.group("billing").offsets] == [1]
+
+
+def assert_the_transform_goes_on(features):
+    produce(features.cluster.connection(), "raw", [b"noise again", b"third"])
+    with features.transforming() as output:
+        features.cluster.until(lambda: len(output.values()) >= 3)
+        assert output.values() == [b"first", b"second", b"third"]
+
+
+def assert_the_bridge_goes_on(features, monkeypatch):
+    cluster = features.cluster
+    # The source refuses records that are over an hour ahead of its clock, which is that of the archive.
+    monkeypatch.setattr("tests.conformance.client.now_ms", lambda: features.notes["ended_ns"] // 1_000_000)
+    with features.source_client() as client:
+        client.produced("masked-copies", order(3))
+    reader = cluster.connection(account=Account(*features.notes["reader"]))
+    with CommittedReader(reader, "masked-copies") as copies:
+        cluster.until(lambda: len(copies.values()) >= 3)
+        assert copies.values() == [masked_order(number) for number in (1, 2, 3)]
+    assert values(cluster.connection(), "masked-copies") == [order(number) for number in (1, 2, 3)]
+    assert go_on(cluster.connection(), "shipping", "masked-copies", 2) == [1, 2]
+
+
+def assert_all_goes_on(features, monkeypatch):
+    assert_tenants_are_kept(features)
+    assert_the_transform_goes_on(features)
+    assert_the_bridge_goes_on(features, monkeypatch)
+    produce(features.cluster.connection(), "tiered", [b"new"])
+    assert values(features.cluster.connection(), "tiered") == [*OLD, b"new"]
+    wait_for_backup(features.cluster[1])
+
+
+def test_all_nodes_start_on_this_version(features, monkeypatch):
+    with features.running():
+        assert_all_goes_on(features, monkeypatch)
+
+
+@pytest.mark.nightly
+def test_the_nodes_are_upgraded_one_by_one(features, monkeypatch, tmp_path):
+    cluster, released = features.cluster, program_of(RELEASED, tmp_path)
+    for node in cluster.nodes.values():
+        node.program = released
+    with features.running():
+        for node in cluster.nodes.values():
+            node.program = RIVVEN
+            node.restart()
+            cluster.wait_whole()
+            assert_tenants_are_kept(features)
+            assert values(cluster.connection(), "tiered") == OLD
+            wait_for_backup(node)
+        assert_all_goes_on(features, monkeypatch)
+
+
+@pytest.mark.nightly
+def test_the_backup_in_the_bucket_is_restored(features, tmp_path):
+    cluster, keyrings = features.cluster, []
+    for node_id, node in cluster.nodes.items():
+        keyrings += "--keyring", shutil.copy2(key_store(node) / "keyring", tmp_path / f"keyring-{node_id}")
+        shutil.rmtree(key_store(node))
+        shutil.rmtree(node.data)
+        node.admin = Account(ADMIN, features.notes["password"])
+    cluster.change(1, join=[])
+    done = restore(cluster[1], "--force", *keyrings)
+    assert done.returncode == 0, done.stderr
+    with cluster:
+        assert_tenants_are_kept(features)
+        assert values(cluster.connection(), "tiered") == OLD
+        with admin_of(cluster[1]) as admin:
+            assert [each["name"] for each in (*admin.transforms(), *admin.bridges())] == ["clean", "copies"]
