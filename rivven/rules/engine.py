@@ -64,7 +64,7 @@ class RuleEngine:
         self._end()
         tally = walker.tally
         sealed = None if records is None or tally.refusals else bytes(_sealed(header, records, walker.kept))
-        return Written(sealed, tally.refusals, tally.warnings, tally.findings, tally.warned)
+        return Written(sealed, tally.refusals, tally.warnings, tally.findings, tally.warned, walker.counts())
 
     def read(
         self,
@@ -94,7 +94,7 @@ class RuleEngine:
             if len(self._catalog.lacking) >= STRANGE_IDS_MAX:
                 break
         self._end()
-        return Masked(b"".join(masked), walker.tally.withheld, complete)
+        return Masked(b"".join(masked), walker.tally.withheld, complete, walker.counts())
 
     def scan(self, buffers: Iterable[BytesLike]) -> Scanned:
         """What the plan's detection finds in stored batches."""

@@ -30,6 +30,7 @@ class Watches:
 
     def __init__(self, rules: Sequence[DataRule], token_key: bytes, growth: Growth) -> None:
         self.all: list[Watch] = []
+        self._growth = growth
         for rule in rules:
             config = rule.config
             if isinstance(config, MaskField):
@@ -52,7 +53,10 @@ class Watches:
     def find(self, text: bytes) -> list[tuple[int, int, Watch]]:
         if self._matcher is None or not text:
             return []
-        return [(start, end, self.all[index]) for start, end, index in self._matcher.find(text)]
+        spans = [(start, end, self.all[index]) for start, end, index in self._matcher.find(text)]
+        for _, _, watch in spans:
+            self._growth.match(watch.rule, 1)
+        return spans
 
 
 class Inspector(TextHook):

@@ -57,12 +57,26 @@ class Tokenizer:
 
 
 class Growth:
-    """What the masks of one engine have added to the current record, and what work the call has left."""
+    """What an engine's masks have added to the current record, and the call's matches and remaining work."""
 
     def __init__(self) -> None:
         self.added: i64 = 0
         self.work_left: i64 = -1
         """Negative in a worker, which has time for all."""
+        self.used: list[Mask] = []
+        self.matched: dict[str, int] = {}
+
+    def match(self, rule: str, count: int) -> None:
+        self.matched[rule] = self.matched.get(rule, 0) + count
+
+    def take_matches(self) -> dict[str, int]:
+        """The values that each rule has matched since the last call of this method."""
+        for mask in self.used:
+            for rule in mask.rules:
+                self.match(rule, mask.uses)
+            mask.uses = 0
+        matched, self.matched, self.used = self.matched, {}, []
+        return matched
 
     def spend(self, work: i64) -> None:
         if self.work_left >= 0:
@@ -80,20 +94,35 @@ class Mask:
     """How the values of a selected field are replaced."""
 
     def __init__(
-        self, pattern: str, tokens: Tokenizer, growth: Growth, rule: str = "", texts_only: bool = False
+        self,
+        pattern: str,
+        tokens: Tokenizer,
+        growth: Growth,
+        rules: tuple[str, ...] = (),
+        keys: bool = False,
+        writing: bool = False,
     ) -> None:
         self.pattern = pattern
         self.tokens = tokens
-        self.rule = rule
+        self.rules = rules
+        """The rules for which each use counts as a match."""
+        self.uses: i64 = 0
         self._growth = growth
-        self._texts_only = texts_only
+        self._texts_only = keys and writing
         pieces: list[str] = [piece for piece in _PIECES.split(pattern) if piece] or [""]
         self._kinds = bytes([_PLACEHOLDERS.get(piece, _LITERAL) for piece in pieces])
         self._work: i64 = len(pieces) + TOKEN_WORK * pieces.count(TOKEN_MASK)
         self._pieces = [piece.encode(errors="replace") for piece in pieces]
 
+    def count(self) -> None:
+        """Counts a match. A walker calls this itself only for a selected null, which stays."""
+        if self.uses == 0:
+            self._growth.used.append(self)
+        self.uses += 1
+
     def text(self, text: bytes) -> bytes:
         """The replacement of a text. Both are UTF-8, without quotes or escapes."""
+        self.count()
         self._growth.spend(self._work)
         masked = self._piece(0, text)
         index: i64 = 1
@@ -104,7 +133,8 @@ class Mask:
         return masked
 
     def zero(self) -> None:
-        """A walker calls this before it writes the zero of any type but text. Null stays, without a call."""
+        """A walker calls this before it writes the zero of any type but text."""
+        self.count()
         if self._texts_only:
             raise NotUnderstood("a selected field is no text, so it cannot become a token")
 

@@ -36,6 +36,13 @@ class Finding(NamedTuple):
     action: str
 
 
+class RuleCounts(NamedTuple):
+    records: int
+    """The records that the rules have seen."""
+    matched: dict[str, int]
+    """For every rule: the selected values (null too), its patterns' matches, or the invalid payloads."""
+
+
 class Written(NamedTuple):
     batch: bytes | None
     """What to store in place of the given batch. None if nothing has changed, or if anything is refused."""
@@ -45,6 +52,7 @@ class Written(NamedTuple):
     findings: dict[Finding, int]
     warned: dict[str, int]
     """How many such records there were, by rule."""
+    counts: RuleCounts
 
 
 class Masked(NamedTuple):
@@ -53,6 +61,7 @@ class Masked(NamedTuple):
     """Records by rule."""
     complete: bool
     """False if whole batches at the end were left out to keep the answer small."""
+    counts: RuleCounts
 
 
 class Scanned(NamedTuple):

@@ -237,6 +237,7 @@ class PayloadRules:
             raise RecordRefused(self._masks[0][0].rule, self._field(failure), failure.problem)
 
     def _invalid(self, demand: _Demand, failure: NotUnderstood) -> None:
+        self._growth.match(demand.rule, 1)
         if not demand.warns:
             raise RecordRefused(demand.rule, self._field(failure), failure.problem)
         self._tally.warn(demand.rule, self._field(failure), failure.problem)

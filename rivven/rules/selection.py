@@ -225,7 +225,10 @@ class Selection:
     def lone(self) -> Spot:
         if self._selectors and not self._keys:
             raise NotUnderstood("a lone text or number has no field that a rule could select")
-        return self._spot(tuple([_Cover(True, False, TOKEN_MASK) for _ in self._selectors]), frozenset())
+        spot = self._spot(tuple([_Cover(True, True, TOKEN_MASK) for _ in self._selectors]), frozenset())
+        if spot.mask is not None:
+            spot.mask.rules = ()  # A whole key becomes a token whatever the rules select, so it is no match.
+        return spot
 
     def mask_of(self, covers: tuple[_Cover, ...]) -> Mask | None:
         """Where rules differ, the plain mask shows no more than any of them allows."""
@@ -238,8 +241,9 @@ class Selection:
             patterns.pop() if len(patterns) == 1 else PLAIN_MASK,
             Tokenizer(self._token_key, "\0".join(sorted(domains))),
             self._growth,
-            self._selectors[masking[0]].rule,
-            self._keys and self._writing,
+            tuple([self._selectors[index].rule for index in masking]),
+            self._keys,
+            self._writing,
         )
 
 

@@ -162,6 +162,8 @@ class AvroWalker(Walker):
             at = self._index(place, data, at, "branch of a union")
             return self._value(self._children(place)[self._number], data, at, depth)
         if kind == _EMPTY:
+            if place.mask is not None:
+                place.mask.count()
             return at
         if kind == _RECORD or kind == _ARRAY or kind == _MAP:  # noqa: SIM109
             if depth >= NESTING_MAX:

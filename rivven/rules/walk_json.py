@@ -196,6 +196,8 @@ class JsonWalker(Walker):
                 return self._object(data, start, spot, depth + 1, field)
             return self._array(data, start, spot, depth + 1, field)
         if first == _LOWER_N:
+            if spot.mask is not None:
+                spot.mask.count()
             return _after_word(data, start, b"null")
         truth = first in (_LOWER_T, _LOWER_F)
         if truth:

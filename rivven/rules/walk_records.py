@@ -11,7 +11,7 @@ from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules.catalog import SchemaCatalog, id_size
 from rivven.rules.inspection import Watches
 from rivven.rules.masks import Growth
-from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker
+from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker, RuleCounts
 from rivven.rules.payloads import PayloadRules
 from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan
 from rivven.rules.tally import RecordRefused, Tally
@@ -76,6 +76,8 @@ class RecordWalker:
         self.tally = Tally(way == WRITING)
         self.rule = rules[0].name if rules else ""
         """The rule under which a damaged batch is counted."""
+        self._names = [rule.name for rule in rules]
+        self._seen: i64 = 0
         self._way = way
         self._catalog = catalog
         self._growth = growth = Growth()
@@ -106,10 +108,18 @@ class RecordWalker:
     def begin_call(self, work_max: int | None) -> None:
         self.tally.begin_call(work_max is not None)
         self._growth.work_left = -1 if work_max is None else work_max
+        self._growth.take_matches()
+        self._seen = 0
+
+    def counts(self) -> RuleCounts:
+        """What the rules have seen and matched. Ask once, at the end of a call."""
+        matched = self._growth.take_matches()
+        return RuleCounts(self._seen, {name: matched.get(name, 0) for name in self._names})
 
     def walk(self, body: bytes, count: i64, work_max: int | None) -> bytes | None:
         """The new records, or None if all stay as they are. Raises RecordsUnreadable."""
         self.kept = count
+        self._seen += count
         matches = self._may_match(body)
         escapes = bool(self._watches) and b"\\" in body
         if not (self._values.always or matches or escapes):

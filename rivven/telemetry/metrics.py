@@ -7,10 +7,12 @@ protocol: the API names are passed in.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
 
 from rivven.telemetry.bridge_metrics import BridgeMetrics
-from rivven.telemetry.instruments import Histogram
+from rivven.telemetry.instruments import LABEL_VALUES_MAX, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
 from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.registry import AnyFamily
@@ -19,6 +21,9 @@ from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics
+
+RULE_SERIES_MAX: Final = LABEL_VALUES_MAX - 1
+OTHER_RULES: Final = ("*", "*")
 
 
 class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics, TransactionMetrics):
@@ -105,6 +110,19 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         """A rule on data withheld or refused records, or warned of them."""
         self._ruled.labelled(result).value += records
 
+    def rule_matched(self, labels: tuple[str, str], records: int, matches: int) -> None:
+        """A rule has seen records of a topic, and matched values in them. `labels` are topic and rule."""
+        if labels != OTHER_RULES:
+            # A new series replaces the one that was idle longest, such as that of a deleted topic or rule.
+            if labels not in self._rule_series and len(self._rule_series) >= RULE_SERIES_MAX:
+                idle, _ = self._rule_series.popitem(last=False)
+                self._rule_seen.forget(*idle)
+                self._rule_matches.forget(*idle)
+            self._rule_series[labels] = None
+            self._rule_series.move_to_end(labels)
+        self._rule_seen.labelled(*labels).value += records
+        self._rule_matches.labelled(*labels).value += matches
+
     def pii_found(self, pattern: str, action: str, count: int) -> None:
         """Detection has found personal data in what was written."""
         self._pii.labelled(pattern, action).value += count
@@ -184,6 +202,17 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
             "Records that rules on data withheld from a reader, refused, or warned of.",
             ("result",),
         )
+        self._rule_seen = self._counter(
+            "rivven_rule_seen_records_total",
+            "Records that a rule on data has seen. The rules of all tenants count together as `*`.",
+            ("topic", "rule"),
+        )
+        self._rule_matches = self._counter(
+            "rivven_rule_matches_total",
+            "Values that a mask has selected, matches of a rule's patterns, and payloads that were invalid.",
+            ("topic", "rule"),
+        )
+        self._rule_series: OrderedDict[tuple[str, str], None] = OrderedDict()
         self._denied = self._counter(
             "rivven_requests_denied_total", "Requests with something refused by authorisation.", ("api",)
         )

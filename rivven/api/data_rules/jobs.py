@@ -80,13 +80,14 @@ class PlanRunner:
         if work.startswith("read"):
             late, mark = time.thread_time() + STEP_SECONDS, work.removeprefix("read")
             masked = self._engine.read([data], work_max, STEP_BYTES, lambda: time.thread_time() > late, mark)
-            return masked.batches, dict(masked.withheld)
+            return masked.batches, dict(masked.withheld), masked.complete, tuple(masked.counts)
         if work == "scan":
             scanned = self._engine.scan([data])
             return scanned.records, _plain(scanned.findings), scanned.unread
         written = self._engine.write(data, work_max)
         refusals, warnings = list(map(tuple, written.refusals)), list(map(tuple, written.warnings))
-        return written.batch, refusals, warnings, _plain(written.findings), dict(written.warned)
+        findings = _plain(written.findings)
+        return written.batch, refusals, warnings, findings, dict(written.warned), tuple(written.counts)
 
 
 def _plain(findings: dict[Any, int]) -> list[tuple[tuple[str, ...], int]]:

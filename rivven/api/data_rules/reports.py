@@ -24,8 +24,9 @@ from rivven.core.shares import Ledger
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.authorizer import Subject
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
-from rivven.rules.outcomes import Finding, RecordRefusal
+from rivven.rules.outcomes import Finding, RecordRefusal, RuleCounts
 from rivven.telemetry import Metrics
+from rivven.telemetry.metrics import OTHER_RULES
 
 PERIOD_SECONDS: Final = 60
 
@@ -43,6 +44,13 @@ class Reports:
         self._counts: dict[tuple[object, ...], tuple[AuditEvent, list[int]]] = {}
         self._shares = Ledger()
         self._timer: asyncio.TimerHandle | None = None
+
+    def matched(self, topic: str, counts: RuleCounts) -> None:
+        """Everybody who reads metrics sees these, so they name neither a tenant's topics nor its rules."""
+        tenants = bool(realm_of(topic))
+        for rule, matches in counts.matched.items():
+            labels = OTHER_RULES if tenants else (topic, rule)
+            self._metrics.rule_matched(labels, counts.records, matches)
 
     def withheld(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
         for rule, count in counts.items():

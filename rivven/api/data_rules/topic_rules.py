@@ -16,7 +16,7 @@ from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rules.outcomes import Finding, RecordRefusal, Scanned, Written, mark_of
+from rivven.rules.outcomes import Finding, Masked, RecordRefusal, RuleCounts, Scanned, Written, mark_of
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Operation, ResourceType
 
@@ -40,7 +40,8 @@ class TopicRules:
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview:
         """What to append in place of a batch that has passed the usual checks. Raises RivvenError."""
         topic, reports = self._topic, self._enforcer.reports
-        batch, refusals, warnings, findings, warned = await self.trial_write(records)
+        batch, refusals, warnings, findings, warned, counts = await self.trial_write(records)
+        reports.matched(topic, counts)
         reports.found(subject, topic, findings)
         if refusals:
             reports.refused(subject, topic, Counter(each.rule for each in refusals))
@@ -58,12 +59,12 @@ class TopicRules:
     async def trial_write(self, records: Buffer) -> Written:
         """What the rules on write make of a batch. Reports nothing."""
         result = await self._enforcer.apply(self._topic, self.on_write, "write", records)
-        batch, refusals, warnings, findings, warned = result
+        batch, refusals, warnings, findings, warned, counts = result
         refusals, warnings = (
             list(map(RecordRefusal._make, refusals)),
             list(map(RecordRefusal._make, warnings)),
         )
-        return Written(batch, refusals, warnings, _findings(findings), warned)
+        return Written(batch, refusals, warnings, _findings(findings), warned, RuleCounts(*counts))
 
     async def scan(self, buffers: Sequence[Buffer]) -> Scanned:
         """What detection finds in stored batches. Reports nothing."""
@@ -88,13 +89,15 @@ class TopicRules:
                 self._enforcer.reports.unmasked_by_export(reader, self._topic, rule.name)
         return tuple(rule for rule in self.masks if rule.name not in lifted)
 
-    async def mask(
-        self, masks: tuple[DataRule, ...], data: Buffer, mark: str = ""
-    ) -> tuple[bytes, dict[str, int]]:
-        """The first batches of `data`, at least one, and how many records each rule withheld, unreported."""
-        work = f"read{mark}"
-        masked: tuple[bytes, dict[str, int]] = await self._enforcer.apply(self._topic, masks, work, data)
-        return masked
+    async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
+        """What masks make of the first batches of `data`, at least one. Reports nothing."""
+        result = await self._enforcer.apply(self._topic, masks, f"read{mark}", data)
+        batches, withheld, complete, counts = result
+        return Masked(batches, withheld, complete, RuleCounts(*counts))
+
+    async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
+        """The batches of `trial_read`, and how many records each rule withheld."""
+        return (await self.trial_read(masks, data))[:2]
 
     @staticmethod
     def stored_bytes_max(context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int:
@@ -117,11 +120,12 @@ class TopicRules:
         if records_max is not None:
             data = await _first_batches(data, records_max)
         try:
-            masked, withheld = await self.mask(masks, data, mark_of(context.client_id))
+            masked, withheld, _, counts = await self.trial_read(masks, data, mark_of(context.client_id))
         finally:
             context.masking_s += now() - began
         assert context.subject is not None
         self._enforcer.reports.withheld(context.subject, self._topic, withheld)
+        self._enforcer.reports.matched(self._topic, counts)
         if len(masked) <= bytes_max:
             return masked
         async for some in this_turn().slices(iterate_batches(masked)):

@@ -128,7 +128,7 @@ def run_job(monkeypatch):
 
 def test_a_batch_that_takes_too_long_is_withheld_or_refused(run_job):
     endless, usual = batch_of(b'["endless a@b.example"]'), batch_of(b'["a@b.example"]')
-    batches, withheld = run_job("read", usual + endless + usual)
+    batches, withheld, *_ = run_job("read", usual + endless + usual)
     assert [each.value for each in records_of(batches)] == [b'["****"]']
     assert withheld == {"mail": 1}
     with pytest.raises(RivvenError) as refused:

@@ -241,3 +241,19 @@ def test_ids_that_name_nothing_are_looked_up_within_bounds():
     rules.engine.forget_unknown()
     rules.asked.clear()
     assert rules.masked(prefixed(800, SECRET)) == prefixed(800, MASKED)
+
+
+def test_each_call_counts_what_each_rule_has_seen_and_matched():
+    typo, both = MaskField(fields=("crad",)), MaskField(fields=("card", "n"))
+    rules = Rules(ON_READ, typo, both, MaskField(patterns=(TextPattern("email"),)))
+    batch = batch_of(SECRET, b'{"card":null,"to":"a@b.example"}', (b"key", b"{}"), None)
+    for _ in range(2):
+        assert rules.read(batch).counts == (4, {"r0": 2, "r1": 0, "r2": 3, "r3": 1})
+    written = Rules(ON_WRITE, Validate(action="warn"), detect("warn"), ON_READ).write(batch)
+    assert written.counts == (4, {"r0": 2, "r1": 0, "r2": 0})
+
+
+def test_a_key_that_becomes_a_token_as_a_whole_is_no_match():
+    rules = Rules(ON_READ, shapes={1: JSON}, subjects={"t-key": (1,)})
+    assert rules.read(batch_of((prefixed(1, b'"ab"'), None))).counts.matched == {"r0": 0}
+    assert rules.read(batch_of((prefixed(1, SECRET), None))).counts.matched == {"r0": 1}

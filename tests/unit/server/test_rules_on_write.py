@@ -12,6 +12,7 @@ from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
 from rivven.rules.rule import DataRule, MaskField, Validate
+from rivven.telemetry import Metrics
 from tests.unit.cluster.data_plane import NOW_MS
 from tests.unit.server.test_prepared import calls_of_a_repeated_produce, nodes, produce_frame  # noqa: F401
 
@@ -29,7 +30,7 @@ class Workers:
 
 def cover(node, config, workers=None):
     enforcer = Enforcer(
-        SimpleNamespace(image=MetadataImage()), workers, None, Reports(None, None, node.plane.clock)
+        SimpleNamespace(image=MetadataImage()), workers, None, Reports(None, Metrics(), node.plane.clock)
     )
     node.handles.rules_of = lambda topic: TopicRules(enforcer, topic, [DataRule("r", ("t",), config)])
 

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from rivven.telemetry.instruments import LABEL_VALUES_MAX, Counter, Gauge, Histogram, MetricFamily
-from rivven.telemetry.metrics import Metrics
+from rivven.telemetry.metrics import OTHER_RULES, RULE_SERIES_MAX, Metrics
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS, KEK_STATES
 
 
@@ -73,6 +73,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.client_pushes("sent", 2)
     metrics.pii_found("ssn", "warn", 3)
     metrics.rule_applied("refused", 4)
+    metrics.rule_matched(("orders", "cards"), 5, 3)
     metrics.failed(0)
     metrics.authenticated("SCRAM-SHA-256")
     metrics.authentication_failed("SCRAM-SHA-256")
@@ -171,6 +172,8 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_request_seconds": {("Produce",): 1, ("other",): 2},
         "rivven_pii_findings_total": {("ssn", "warn"): 3},
         "rivven_rule_records_total": {("refused",): 4},
+        "rivven_rule_seen_records_total": {("orders", "cards"): 5},
+        "rivven_rule_matches_total": {("orders", "cards"): 3},
         "rivven_client_metrics_pushes_total": {("sent",): 2},
         "rivven_requests_denied_total": {("Produce",): 1},
         "rivven_requests_failed_total": {("Produce",): 1},
@@ -253,3 +256,16 @@ def test_two_brokers_do_not_share_anything() -> None:
     first, second = Metrics(), Metrics()
     first.received(1)
     assert values(second, "rivven_received_bytes_total") == {(): 0}
+
+
+def test_the_idlest_series_of_a_rule_makes_room() -> None:
+    metrics = Metrics()
+    metrics.rule_matched(OTHER_RULES, 1, 1)
+    for number in range(RULE_SERIES_MAX + 1):
+        metrics.rule_matched((f"topic-{number}", "cards"), 1, 0)
+        metrics.rule_matched(("busy", "cards"), 1, 0)
+    for name in ("rivven_rule_seen_records_total", "rivven_rule_matches_total"):
+        series = values(metrics, name)
+        assert len(series) == RULE_SERIES_MAX + 1 and ("topic-0", "cards") not in series
+        assert OTHER_RULES in series
+    assert values(metrics, "rivven_rule_seen_records_total")["busy", "cards"] == RULE_SERIES_MAX + 1
