@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from rivven.rules.rule import Relatives
 from rivven.rules.walker import NESTING_MAX, NotUnderstood
 from rivven.schemas.shape import Shape
 
@@ -20,26 +22,27 @@ _FIRST_MESSAGE: Final = (0,)
 
 
 class KnownSchema:
-    def __init__(self, schema_id: int, shape: Shape) -> None:
+    def __init__(self, schema_id: int, shape: Shape, relatives: Relatives) -> None:
         self.id = schema_id
+        self.relatives = relatives
         self.shape = shape
         self.has_indexes = shape.type == "PROTOBUF"
 
 
 class SchemaCatalog:
     def __init__(self, listed: frozenset[int]) -> None:
-        self._listed = listed
+        self._listed = set(listed)
         self._known: dict[int | bytes, KnownSchema] = {}
         self._unknown: set[int | bytes] = set()
         self._strange: set[int | bytes] = set()
         self.lacking: set[int | bytes] = set()
         """While any is lacking, what the engine works out is thrown away."""
 
-    def supply(self, named: int | bytes, schema_id: int, shape: Shape | None) -> None:
+    def supply(self, named: int | bytes, schema_id: int, shape: Shape | None, relatives: Relatives) -> None:
         if shape is None:
             self._unknown.add(named)
         else:
-            self._known[named] = self._known.get(schema_id) or KnownSchema(schema_id, shape)
+            self._known[named] = self._known.get(schema_id) or KnownSchema(schema_id, shape, relatives)
             self._known[schema_id] = self._known[named]
 
     def forget_unknown(self) -> None:
@@ -59,6 +62,12 @@ class SchemaCatalog:
             if named not in self._unknown:
                 self.lacking.add(named)
         return known
+
+    def shapes(self, ids: Sequence[int]) -> list[Shape]:
+        """The shapes of versions that the registry has named. It leaves out those that are lacking."""
+        self._listed.update(ids)
+        found = [self.find(each) for each in ids]
+        return [each.shape for each in found if each is not None]
 
 
 def id_size(data: bytes, start: i64, end: i64) -> i64:

@@ -25,7 +25,7 @@ from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules import walk_records
 from rivven.rules.catalog import STRANGE_IDS_MAX, SchemaCatalog
 from rivven.rules.outcomes import Masked, NeedsWorker, OutOfTime, Scanned, SchemasLacking, Written
-from rivven.rules.rule import DetectPii, MaskField, RulePlan
+from rivven.rules.rule import DetectPii, MaskField, Relatives, RulePlan
 from rivven.rules.walk_records import READING, SCANNING, WRITING, RecordWalker
 from rivven.schemas.shape import Shape
 
@@ -46,9 +46,17 @@ class RuleEngine:
         self.plan = plan
         self._catalog = SchemaCatalog(frozenset(each for ids in plan.subjects.values() for each in ids))
 
-    def supply(self, named: int | bytes, schema_id: int, shape: tuple[Any, ...] | None) -> None:
+    def supply(
+        self,
+        named: int | bytes,
+        schema_id: int,
+        shape: tuple[Any, ...] | None,
+        relatives: tuple[Any, ...] = (),
+    ) -> None:
         """Give the engine the `Shape` that an id or a GUID names, or None if there is no such schema."""
-        self._catalog.supply(named, schema_id, None if shape is None else Shape(*shape))
+        self._catalog.supply(
+            named, schema_id, None if shape is None else Shape(*shape), Relatives(*relatives)
+        )
 
     def forget_unknown(self) -> None:
         """After a change in the registry, ids that named nothing may name a schema."""

@@ -10,12 +10,12 @@ from rivven.rules.formats import checker_of, walker_of
 from rivven.rules.inspection import Inspector, Watches
 from rivven.rules.masks import TOKEN_WORK, Growth, Tokenizer
 from rivven.rules.outcomes import NeedsWorker
-from rivven.rules.rule import DataRule, MaskField, RulePlan, Validate
-from rivven.rules.selection import STEPS_KEPT_MAX, Selection, Selector
+from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
+from rivven.rules.selection import STEPS_KEPT_MAX, Selection
 from rivven.rules.tally import RecordRefused, Tally
+from rivven.rules.versions import VersionedMask, selection_of
 from rivven.rules.walk_json import JsonWalker
 from rivven.rules.walker import NotUnderstood, Walker
-from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -89,7 +89,7 @@ class PayloadRules:
         self._detector = detecting.all[0].rule if detecting.all else ""
         domains = sorted({config.token_domain for _, config in self._masks})
         self._tokens = Tokenizer(plan.token_key, "\0".join(domains))
-        self._selection: Selection | None = None
+        self._selections: dict[Relatives, Selection] = {}
         self._walkers: dict[int, Walker] = {}
         self._checkers: dict[int, Callable[[bytes], None]] = {}
         self._indexes = MessageIndexes()
@@ -100,8 +100,8 @@ class PayloadRules:
         self._path = _NO_INDEXES
 
     def begin_batch(self) -> None:
-        if self._selection is not None and self._selection.steps_kept > STEPS_KEPT_MAX // 2:
-            self._selection = None
+        if sum([each.steps_kept for each in self._selections.values()]) > STEPS_KEPT_MAX // 2:
+            self._selections.clear()
             self._walkers.clear()
 
     def apply(self, data: bytes, start: i64, end: i64, header: bytes | None, inspect: bool) -> bytes | None:
@@ -246,74 +246,25 @@ class PayloadRules:
         return self._tally.field(self._part, failure.field)
 
     def _selected(self) -> Selection:
-        if self._selection is None:
-            # Every version is asked for at once, before a missing one ends this.
-            versions = [
-                [self._catalog.find(each) for each in sorted(demand.ids)]
-                if config.tags or (config.fields and len(demand.ids) > 1)
-                else []
+        """The selection for the schema of the current payload."""
+        schema, catalog = self.schema, self._catalog
+        relatives = Relatives() if schema is None or not self._masks else schema.relatives
+        selection = self._selections.get(relatives)
+        if selection is None:
+            if max(len(relatives.siblings), len(relatives.referenced)) > RELATIVES_MAX:
+                raise NotUnderstood(f"the subjects of its schema have more than {RELATIVES_MAX} versions")
+            related = 1 if relatives.siblings or relatives.referenced else 0
+            ids = [
+                sorted(demand.ids) if config.tags or (config.fields and len(demand.ids) + related > 1) else []
                 for demand, config in self._masks
             ]
-            selectors = [
-                _selector(demand.rule, config, schemas)
-                for (demand, config), schemas in zip(self._masks, versions)  # noqa: B905
-            ]
-            shapes = {each.id: each.shape for schemas in versions for each in schemas if each is not None}
-            names = _other_names([config for _, config in self._masks], list(shapes.values()))
-            self._selection = Selection(
-                selectors, self._plan.token_key, self._growth, self._keys, self._writing, names
+            ids += [list(relatives.siblings), list(relatives.referenced)]
+            # Every version is asked for at once, before a missing one ends this.
+            shapes = [catalog.shapes(each) for each in ids]
+            if [len(each) for each in shapes] != [len(each) for each in ids]:
+                raise NotUnderstood("one of its subject's versions cannot be read")
+            masks = [VersionedMask(mask[0].rule, mask[1], shapes[at]) for at, mask in enumerate(self._masks)]
+            selection = self._selections[relatives] = selection_of(
+                masks, shapes[-2], shapes[-1], self._plan.token_key, self._growth, self._keys, self._writing
             )
-        return self._selection
-
-
-def _selector(rule: str, config: MaskField, versions: list[KnownSchema | None]) -> Selector:
-    """Tags add up over all versions, so that no new version can unmask a field."""
-    shapes = [version.shape for version in versions if version is not None]
-    if len(shapes) < len(versions):
-        raise NotUnderstood("one of its subject's versions cannot be read")
-    mixed = len({shape.type for shape in shapes}) > 1
-    fields: dict[str, str] = {}
-    identities: dict[str, str] = {}
-    for shape in shapes:
-        for identity, name, tags in shape.tagged:
-            for tag in [tag for tag in tags if tag in config.tags][:1]:
-                if shape.type == "JSON":
-                    fields[identity or name] = tag
-                else:
-                    identities[identity] = tag
-                if mixed and name:  # Only the name carries over to another format.
-                    fields[name] = tag
-    for field in _renamed_fields(shapes) if identities else []:
-        for tag in [identities[each] for each in field if each in identities][:1]:
-            identities.update({each: tag for each in field if each not in identities})
-    return Selector(rule, config, fields, identities)
-
-
-def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
-    """All identities of each field, also after a later version has dropped the alias that links two."""
-    links: dict[str, list[str]] = {}
-    for group in [group for shape in shapes for group in shape.renamed]:
-        for other in group[1:]:
-            links.setdefault(group[0], []).append(other)
-            links.setdefault(other, []).append(group[0])
-    fields: list[list[str]] = []
-    while links:
-        first, waiting = links.popitem()
-        fields.append([first])
-        while waiting:
-            identity = waiting.pop()
-            if identity in links:
-                fields[-1].append(identity)
-                waiting += links.pop(identity)
-    return fields
-
-
-def _other_names(masks: list[MaskField], shapes: list[Shape]) -> dict[str, list[bytes]]:
-    """By a field's identity, those of its names in all versions that a mask speaks of."""
-    wanted = {name for config in masks for field in config.fields for name in field.split("/")}
-    found: dict[str, list[bytes]] = {}
-    for identities in _renamed_fields(shapes):
-        names = sorted([name.encode() for name in wanted & {each.rpartition(".")[2] for each in identities}])
-        if names:
-            found.update(dict.fromkeys(identities, names))
-    return found
+        return selection

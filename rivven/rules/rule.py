@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
 
@@ -10,6 +10,9 @@ RULE_PATTERNS_MAX = 64
 """Patterns that all rules of one topic may have together."""
 
 MASK_PATTERN_BYTES_MAX = 256
+
+RELATIVES_MAX = 1_000
+"""Versions outside a rule's subjects that a mask reads to follow the renamed fields of one schema."""
 
 
 class TextPattern(Struct, frozen=True, omit_defaults=True):
@@ -58,6 +61,15 @@ class DataRule(Struct, frozen=True):
     name: str
     topics: tuple[str, ...]
     config: Validate | MaskField | DetectPii
+
+
+class Relatives(NamedTuple):
+    """The ids of the versions outside a plan's subjects that say something about the fields of a schema."""
+
+    siblings: tuple[int, ...] = ()
+    """The versions of the subjects that have the schema, such as that of RecordNameStrategy."""
+    referenced: tuple[int, ...] = ()
+    """All versions of the subjects that it refers to."""
 
 
 class RulePlan(Struct, frozen=True):

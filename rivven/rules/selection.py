@@ -2,16 +2,21 @@
 
 A `Spot` stands for all places in a value that the rules cannot tell apart. Spots are made when they are first
 reached and then kept, so a walker may remember what it has worked out for a node of its schema and a spot.
+
+Dotted paths, `metadata.tags` and the versions outside a rule's subjects select weakly: their pattern applies
+only to what the rules would otherwise leave in the clear. Stored rules were written when these selected
+nothing, and a pattern such as `{last4}` must not replace the `****` that such a rule already gives.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rivven.rules.masks import PLAIN_MASK, TOKEN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.rule import MaskField
-from rivven.rules.walker import NotUnderstood
+from rivven.rules.walker import NESTING_MAX, NotUnderstood
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -22,6 +27,15 @@ STEPS_KEPT_MAX: Final = 50_000
 _SELECTS: Final = 0
 _EXCEPTS: Final = 1
 _NAMES_A_PATTERN: Final = 2
+_INDEX: Final = re.compile(r"\[(?:\*|[0-9]*)\]")
+
+
+def dotted_names(field: str) -> list[str]:
+    """The names in a path such as `card.number` or `$.cards[*].number`. Empty if it is no dotted path."""
+    names = _INDEX.sub("", field).split(".")
+    if field.startswith("/") or names == [field] or "" in names or len(names) > NESTING_MAX:
+        return []
+    return names
 
 
 class Selector(NamedTuple):
@@ -32,6 +46,9 @@ class Selector(NamedTuple):
     tagged_fields: dict[str, str]
     """A tag for each name or pointer."""
     tagged_identities: dict[str, str]
+    weak_fields: dict[str, str] = {}
+    """A tag for each name, pointer or dotted path."""
+    weak_identities: dict[str, str] = {}
 
 
 class _Effect(NamedTuple):
@@ -40,6 +57,9 @@ class _Effect(NamedTuple):
     selector: int
     kind: int
     pattern: str | None
+    entry: str
+    """The field or tag as the rule spells it."""
+    weak: bool
 
 
 class _Cover(NamedTuple):
@@ -49,15 +69,34 @@ class _Cover(NamedTuple):
     rest: bool
     """Whether it belongs to the rest that `except` leaves."""
     pattern: str
+    weakly_selected: bool
+    weak_pattern: str
+
+
+def _weak(effect: _Effect) -> _Effect:
+    return _Effect(effect.selector, effect.kind, effect.pattern, effect.entry, True)
+
+
+def _covered(cover: _Cover, effect: _Effect) -> _Cover:
+    selects, pattern = effect.kind == _SELECTS, effect.pattern
+    return _Cover(
+        cover.selected or (selects and not effect.weak),
+        cover.rest and effect.kind != _EXCEPTS,
+        cover.pattern if pattern is None or effect.weak else pattern,
+        cover.weakly_selected or (selects and effect.weak),
+        cover.weak_pattern if pattern is None else pattern,
+    )
 
 
 class _Step:
-    """A node in the tree of all pointers."""
+    """A node in the tree of all pointers, or of all dotted paths. A dotted path passes through arrays."""
 
-    def __init__(self) -> None:
+    def __init__(self, dotted: bool) -> None:
+        self.dotted = dotted
         self.next: dict[bytes, _Step] = {}
         self.effects: list[_Effect] = []
         self.selecting: _Step | None = None
+        self.weak: _Step | None = None
 
 
 class Spot:
@@ -107,6 +146,14 @@ class Spot:
         return self._selection.lone()
 
 
+def _next(spot: Spot, names: list[bytes]) -> list[_Step]:
+    return [step.next[name] for step in spot.steps for name in names if name in step.next]
+
+
+def _other(by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own: list[bytes]) -> list[bytes]:
+    return [name for each in identities for name in by_identity.get(each, []) if name not in own]
+
+
 def _name_bit(data: bytes, start: i64, end: i64) -> i64:
     """Most names of a record differ in this bit from all that the rules have, and need no look-up."""
     one: i64 = 1
@@ -128,9 +175,19 @@ class Selection:
         keys: bool = False,
         writing: bool = False,
         other_names: dict[str, list[bytes]] | None = None,
+        weak_names: dict[str, list[bytes]] | None = None,
     ) -> None:
-        """`other_names` has, by the identity of a field, what other versions of its subject call it."""
+        """`other_names` has, by the identity of a field, what the versions of the rules' subjects call it.
+
+        `weak_names` has the same from the versions of other subjects.
+        """
         self._other_names = other_names or {}
+        self._weak_names = weak_names or {}
+        self._searches = any(selector.config.patterns for selector in selectors)
+        self.reached: set[tuple[int, bool, str]] = set()
+        """Each field or tag that has matched: its selector, whether it is in `except`, and its spelling."""
+        self.overruled: set[int] = set()
+        """The selectors with a weak pattern that did not apply somewhere."""
         self._selectors = selectors
         self._token_key = token_key
         self._growth = growth or Growth()
@@ -138,7 +195,9 @@ class Selection:
         self._writing = writing
         self.by_name: dict[bytes, list[_Effect]] = {}
         self._by_identity: dict[str, list[_Effect]] = {}
-        self._pointers = _Step()
+        self._pointers = _Step(False)
+        self._dotted = _Step(True)
+        self._dotted_from_root = _Step(True)
         self._spots: dict[tuple[tuple[_Cover, ...], frozenset[_Step]], Spot] = {}
         self.steps_kept = 0
         for index, selector in enumerate(selectors):
@@ -146,23 +205,36 @@ class Selection:
         self.name_bits: i64 = 0
         for name in self.by_name:
             self.name_bits |= _name_bit(name, 0, len(name))
-        covers = [_Cover(False, selector.config.except_ is not None, PLAIN_MASK) for selector in selectors]
-        self.root = self._spot(tuple(covers), frozenset([self._pointers]))
+        covers = [
+            _Cover(False, selector.config.except_ is not None, PLAIN_MASK, False, PLAIN_MASK)
+            for selector in selectors
+        ]
+        self.root = self._spot(
+            tuple(covers), frozenset([self._pointers, self._dotted, self._dotted_from_root])
+        )
 
     def _add_selector(self, index: int, selector: Selector) -> None:
         config = selector.config
         patterns = config.mask_patterns
-        # A later pattern wins: that of a tag, then of a name, then of a pointer.
-        for identity, tag in selector.tagged_identities.items():
-            self._by_identity.setdefault(identity, []).append(_Effect(index, _SELECTS, patterns.get(tag)))
+        # A later pattern wins: that of a tag, then of a name, then of a pointer or a dotted path.
+        for weak, identities in ((True, selector.weak_identities), (False, selector.tagged_identities)):
+            for identity, tag in identities.items():
+                effect = _Effect(index, _SELECTS, patterns.get(tag), tag, weak)
+                self._by_identity.setdefault(identity, []).append(effect)
+        for field, tag in selector.weak_fields.items():
+            effect = _Effect(index, _SELECTS, patterns.get(tag), tag, True)
+            self._add(field, effect)
+            self._add_dotted(field, effect)
         for field, tag in selector.tagged_fields.items():
-            self._add(field, _Effect(index, _SELECTS, patterns.get(tag)))
+            self._add(field, _Effect(index, _SELECTS, patterns.get(tag), tag, False))
         for field in config.fields:
-            self._add(field, _Effect(index, _SELECTS, None))
-        for field in config.except_ or ():
-            self._add(field, _Effect(index, _EXCEPTS, None))
+            self._add(field, _Effect(index, _SELECTS, None, field, False))
+            self._add_dotted(field, _Effect(index, _SELECTS, None, field, True))
+        for field in config.except_ or ():  # As a dotted path, it would uncover what stored rules mask.
+            self._add(field, _Effect(index, _EXCEPTS, None, field, False))
         for field, pattern in patterns.items():
-            self._add(field, _Effect(index, _NAMES_A_PATTERN, pattern))
+            self._add(field, _Effect(index, _NAMES_A_PATTERN, pattern, field, False))
+            self._add_dotted(field, _Effect(index, _NAMES_A_PATTERN, pattern, field, True))
 
     def _add(self, field: str, effect: _Effect) -> None:
         if not field.startswith("/"):
@@ -171,43 +243,62 @@ class Selection:
         step = self._pointers
         for segment in field[1:].split("/"):
             name = segment.replace("~1", "/").replace("~0", "~").encode()
-            step = step.next.setdefault(name, _Step())
+            step = step.next.setdefault(name, _Step(False))
+        step.effects.append(effect)
+
+    def _add_dotted(self, field: str, effect: _Effect) -> None:
+        names = dotted_names(field)
+        if not names:
+            return
+        step = self._dotted
+        if names[0] == "$" and len(names) > 1:
+            step, names = self._dotted_from_root, names[1:]
+        for name in names:
+            step = step.next.setdefault(name.encode(), _Step(True))
         step.effects.append(effect)
 
     def below(self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool) -> Spot:
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
         # Readers resolve a renamed field, so each of its names selects it. Only its own ones except it.
-        others = [
-            name for each in identities for name in self._other_names.get(each, []) if name not in names
-        ]
-        effects += [each for name in others for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
+        others = _other(self._other_names, identities, names)
+        distant = _other(self._weak_names, identities, names + others)
+        effects += [_weak(each) for each in self._selecting(distant)]
+        effects += self._selecting(others)
         effects += [effect for name in names for effect in self.by_name.get(name, [])]
-        steps = [step.next[name] for step in spot.steps for name in [b"*", *names] if name in step.next]
-        renamed = [step.next[name] for step in spot.steps for name in set(others) if name in step.next]
-        steps += [self._without_exceptions(step) for step in renamed]
+        steps = _next(spot, [b"*", *names])
+        steps += [self._without_exceptions(step, False) for step in _next(spot, others)]
+        steps += [self._without_exceptions(step, True) for step in _next(spot, distant)]
         if item:
             # Items are not told apart, so an index selects all of them, and excepts none.
             indexed = [below for step in spot.steps for name, below in step.next.items() if name.isdigit()]
-            steps += [self._without_exceptions(step) for step in indexed]
+            steps += [self._without_exceptions(step, False) for step in indexed]
         effects += sorted([effect for step in steps for effect in step.effects], key=_order)
+        steps += [step for step in spot.steps if step.dotted] if item else [self._dotted]
         covers = list(spot.covers)
-        for index, kind, pattern in effects:
-            cover = covers[index]
-            covers[index] = _Cover(
-                cover.selected or kind == _SELECTS,
-                cover.rest and kind != _EXCEPTS,
-                cover.pattern if pattern is None else pattern,
-            )
+        for effect in effects:
+            covers[effect.selector] = _covered(covers[effect.selector], effect)
+            if effect.kind != _NAMES_A_PATTERN:
+                self.reached.add((effect.selector, effect.kind == _EXCEPTS, effect.entry))
         return self._spot(tuple(covers), frozenset([step for step in steps if step.next]))
 
-    def _without_exceptions(self, step: _Step) -> _Step:
+    def _selecting(self, names: list[bytes]) -> list[_Effect]:
+        return [each for name in names for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
+
+    def _without_exceptions(self, step: _Step, weak: bool) -> _Step:
         """It is made once, or a recursive type would reach a new spot at each level."""
-        if step.selecting is not None:
-            return step.selecting
-        copy = _Step()
-        step.selecting = copy.selecting = copy
-        copy.effects = [effect for effect in step.effects if effect.kind != _EXCEPTS]
-        copy.next = {name: self._without_exceptions(below) for name, below in step.next.items()}
+        if step.dotted:
+            return step
+        known = step.weak if weak else step.selecting
+        if known is not None:
+            return known
+        copy = _Step(False)
+        copy.selecting = copy
+        if weak:
+            step.weak = copy.weak = copy
+        else:
+            step.selecting = copy
+        copy.effects = [_weak(each) if weak else each for each in step.effects if each.kind != _EXCEPTS]
+        copy.next = {name: self._without_exceptions(below, weak) for name, below in step.next.items()}
         return copy
 
     def _spot(self, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> Spot:
@@ -225,17 +316,28 @@ class Selection:
     def lone(self) -> Spot:
         if self._selectors and not self._keys:
             raise NotUnderstood("a lone text or number has no field that a rule could select")
-        spot = self._spot(tuple([_Cover(True, True, TOKEN_MASK) for _ in self._selectors]), frozenset())
+        whole = _Cover(True, True, TOKEN_MASK, False, TOKEN_MASK)
+        spot = self._spot(tuple([whole for _ in self._selectors]), frozenset())
         if spot.mask is not None:
             spot.mask.rules = ()  # A whole key becomes a token whatever the rules select, so it is no match.
         return spot
 
+    def _pattern(self, index: int, cover: _Cover) -> str:
+        pattern = cover.weak_pattern
+        if cover.selected or cover.rest:
+            pattern = cover.pattern
+        elif self._searches and "{" in pattern.replace(TOKEN_MASK, ""):  # It may show what `patterns` hide.
+            pattern = PLAIN_MASK
+        if pattern != cover.weak_pattern:
+            self.overruled.add(index)
+        return pattern
+
     def mask_of(self, covers: tuple[_Cover, ...]) -> Mask | None:
         """Where rules differ, the plain mask shows no more than any of them allows."""
-        masking = [index for index, cover in enumerate(covers) if cover.selected or cover.rest]
+        masking = [at for at, each in enumerate(covers) if each.selected or each.rest or each.weakly_selected]
         if not masking:
             return None
-        patterns = {TOKEN_MASK if self._keys else covers[index].pattern for index in masking}
+        patterns = {TOKEN_MASK if self._keys else self._pattern(index, covers[index]) for index in masking}
         domains = {self._selectors[index].config.token_domain for index in masking}
         return Mask(
             patterns.pop() if len(patterns) == 1 else PLAIN_MASK,

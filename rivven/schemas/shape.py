@@ -23,3 +23,7 @@ class Shape(NamedTuple):
     """The identities of each field that has several, through Avro's aliases or Protobuf's numbers.
 
     They share their tags and their masks. An identity that holds a name ends with a point and that name."""
+    namespaces: tuple[tuple[str, str], ...] = ()
+    """Each Avro record or Protobuf message as identities name it, with its namespace or package."""
+    tag_paths: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """The paths of `metadata.tags` with their tags. In JSON Schema they are spelled as in a rule."""

@@ -168,7 +168,7 @@ class Enforcer:
     def _on_loop(
         self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
     ) -> tuple[str, Any]:
-        prepared.shape_bytes += sum(len(shape or b"") for _, _, shape in supplies)
+        prepared.shape_bytes += sum(len(shape or b"") for _, _, shape, _ in supplies)
         if prepared.shape_bytes > LIGHT_BYTES:
             prepared.runner = None
         runner = prepared.runner
@@ -190,16 +190,18 @@ class Enforcer:
         for asked in lacking:
             registry = subjects_of(self._metadata.image, topic)
             if (schema := plan.schema(registry, asked)) is None:
-                unknown.append((asked, -1, None))
+                unknown.append((asked, -1, None, ()))
             elif size < SUPPLY_BYTES_MAX:
+                relatives = tuple(plan.relatives(registry, schema))
                 key = prefix_of(topic) + schema.digest
                 if (shape := self._shapes.get(key)) is None:
                     if asyncio.get_running_loop().time() > deadline:
                         break
-                    shape = await self._workers.run("schema_shape", tuple(registry.source(schema)))
+                    source = tuple(registry.source(schema))
+                    shape = await self._workers.run("schema_shape", source, schema.metadata)
                     turn.again()
                 self._keep(key, shape)
-                supplies.append((asked, schema.id, shape))
+                supplies.append((asked, schema.id, shape, relatives))
                 size += len(shape)
             if turn.over():
                 await turn.next()

@@ -17,7 +17,8 @@ from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import COMPILED, RuleEngine
 from rivven.rules.outcomes import NeedsWorker, OutOfTime, SchemasLacking
 from rivven.rules.rule import RulePlan
-from rivven.schemas.schema import InvalidSchema, MissingExtra, SchemaSource, format_of
+from rivven.schemas.schema import InvalidSchema, MissingExtra, SchemaSource
+from rivven.schemas.shaping import shape_with_metadata
 
 LOOP_BYTES: Final = 32 << 10 if COMPILED else 4 << 10
 """What the engine walks in about a millisecond."""
@@ -36,8 +37,8 @@ KEPT_BYTES_MAX: Final = 16 << 20
 
 _ENGINE_BYTES: Final = 16 << 10
 
-Supply = tuple[int | bytes, int, bytes | None]
-"""The id or GUID that the engine has asked for, the schema's id, and its shape. None says there is none."""
+Supply = tuple[int | bytes, int, bytes | None, tuple[Any, ...]]
+"""The id or GUID that the engine has asked for, the schema's id, its shape or None, and its `Relatives`."""
 
 
 class PlanRunner:
@@ -56,8 +57,8 @@ class PlanRunner:
     ) -> tuple[str, Any]:
         """Gives `done` and the result, `lacking` and ids or GUIDs, or `heavy` for more than `work_max`."""
         try:
-            for asked, schema_id, shape in supplies:
-                self._engine.supply(asked, schema_id, None if shape is None else unframe(shape))
+            for asked, schema_id, shape, relatives in supplies:
+                self._engine.supply(asked, schema_id, None if shape is None else unframe(shape), relatives)
                 self.size += len(shape or b"")
             return "done", self._result(work, data, work_max)
         except SchemasLacking as lacking:
@@ -140,13 +141,10 @@ def _failed(error: Exception) -> RivvenError:
     return RivvenError(f"the engine failed with {type(error).__name__}{place}", ErrorCode.KAFKA_STORAGE_ERROR)
 
 
-def schema_shape(source: tuple[Any, ...]) -> bytes:
-    """The job that turns a schema into what a `Supply` holds."""
-    schema = SchemaSource(*source)
+def schema_shape(source: tuple[Any, ...], metadata: str = "") -> bytes:
+    """The job that turns a schema and its metadata into what a `Supply` holds."""
     try:
-        shape = format_of(schema.type).shape(schema)
+        shape = shape_with_metadata(SchemaSource(*source), metadata)
     except (InvalidSchema, MissingExtra) as error:
         raise RivvenError(f"a schema cannot be used: {error}", ErrorCode.KAFKA_STORAGE_ERROR) from None
-    return frame((shape.type, shape.table, tuple(map(tuple, shape.tagged)), shape.renamed))[
-        length_prefix.size :
-    ]
+    return frame((shape.type, shape.table, tuple(map(tuple, shape.tagged)), *shape[3:]))[length_prefix.size :]

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.subjects import Subjects
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.records.cache_entries import EXPIRY_HEADER, TOPIC_PREFIX
-from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan, Validate
+from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10
 """A plan that is larger, with its shapes, takes too long to prepare for the event loop."""
@@ -73,6 +73,31 @@ class TopicPlan:
             return next(iter(own or meant), None)
         contexts = (split_subject(subject)[0] for subject, ids in self._ids.items() if asked in ids)
         return registry.by_id(asked, next(contexts, ""))
+
+    def relatives(self, registry: Subjects, schema: StoredSchema) -> Relatives:
+        """A mask walks any schema that a record names, so it follows renames in that schema's subjects."""
+        masks = (rule.config for rule in self.rules if isinstance(rule.config, MaskField))
+        if not any(config.fields or config.tags for config in masks):
+            return Relatives()
+        own = any(schema.id in ids for ids in self._ids.values())
+        users = {version.subject for version in registry.uses(schema) if schema.type != "JSON"}
+        if own:  # Another topic that happens to have the same schema evolves on its own.
+            users = {subject for subject in users if not subject.endswith(("-value", "-key"))}
+        needed = {version.subject for _, version in registry.needs(schema.context, schema.references)}
+        siblings = self._versions(registry, users - self._ids.keys())
+        if own and len(siblings) > RELATIVES_MAX:  # A stranger's subject must not stop the topic's readers.
+            siblings = ()
+        return Relatives(siblings, self._versions(registry, needed))
+
+    def _versions(self, registry: Subjects, subjects: set[str]) -> tuple[int, ...]:
+        """At most one more than RELATIVES_MAX. An id that the plan takes for another context is left out."""
+        ids: set[int] = set()
+        for version in (each for subject in sorted(subjects) for each in registry.versions(subject)):
+            if self.schema(registry, version.id) is registry.schema_of(version):
+                ids.add(version.id)
+            if len(ids) > RELATIVES_MAX:
+                break
+        return tuple(sorted(ids))
 
 
 def _keeping_expiry(rule: DataRule) -> DataRule:

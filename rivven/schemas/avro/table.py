@@ -22,7 +22,9 @@ def shape_of(root: AvroType) -> Shape:
     """
     builder = _AvroTable()
     builder.add(root)
-    return Shape(AVRO, builder.nodes, tuple(builder.tagged), tuple(builder.renamed))
+    return Shape(
+        AVRO, builder.nodes, tuple(builder.tagged), tuple(builder.renamed), tuple(builder.namespaces)
+    )
 
 
 def _tags(declared: dict[str, Any]) -> set[str]:
@@ -35,6 +37,7 @@ class _AvroTable:
         self.nodes: list[tuple[Any, ...]] = []
         self.tagged: list[TaggedField] = []
         self.renamed: list[tuple[str, ...]] = []
+        self.namespaces: list[tuple[str, str]] = []
         self._indexes: dict[AvroType, int] = {}
         self._tags: dict[AvroType, set[str]] = {}
         self._identities = self._characters = 0
@@ -47,6 +50,8 @@ class _AvroTable:
         children: list[tuple[Any, ...]] = [(self.add(inner), (), ()) for inner in of.inner]
         # Avro resolves records without their namespace, so a new namespace must not shed the tags.
         records = dict.fromkeys((of.name, *(split_name(alias, "")[1] for alias in of.aliases)))
+        if of.fields:
+            self.namespaces.append((of.name, of.space))
         for field in of.fields:
             child = (self.add(field.type), (field.name, *field.aliases), self._identify(of, records, field))
             if self.nodes[child[0]][0] != "empty":

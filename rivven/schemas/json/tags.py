@@ -1,13 +1,14 @@
-"""The fields of a JSON Schema that have `confluent:tags`."""
+"""The fields of a JSON Schema that have `confluent:tags`, or that `metadata.tags` names."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from rivven.schemas.json.documents import SchemaDocuments, subschemas
 from rivven.schemas.schema import NESTING_MAX
 from rivven.schemas.shape import TaggedField
+from rivven.schemas.tag_paths import TagPath
 
 ANY_NAME: Final = "*"
 _POINTERS_MAX: Final = 10_000
@@ -76,3 +77,23 @@ def tagged_fields(documents: SchemaDocuments) -> tuple[TaggedField, ...]:
             identity = "/*" if whole else pointer(path) if exact else ""
             found.setdefault((identity, name), set()).update(tags)
     return tuple(TaggedField(*field, tuple(sorted(tags))) for field, tags in sorted(found.items()))
+
+
+def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
+    """The tags of `metadata.tags`, by the fields of a rule that select what their paths name."""
+    found: dict[str, set[str]] = {}
+    declared = {(path, exact) for path, exact, _ in places(documents) if path and path[-1] != ANY_NAME}
+    names = {each: ".".join(["$", *(step for step in each[0] if step != ANY_NAME)]) for each in declared}
+    for text, given in tags.items():
+        # A value may have fields that its schema does not declare, so the path itself selects if it can.
+        dotted = text.removeprefix("**.")
+        dotted = "$.*" if dotted in ("**", ANY_NAME) else dotted[:-1] if dotted.endswith(".**") else dotted
+        plain = all(step == ANY_NAME or not {"*", "?"} & set(step) for step in dotted.split("."))
+        fields = [dotted] if plain and dotted else []
+        wanted, last = TagPath(text), TagPath(text.rpartition(".")[2])
+        for (path, exact), name in names.items():
+            if wanted.matches(name) if exact else not plain and last.matches(path[-1]):
+                fields.append(pointer(path) if exact else path[-1])
+        for field in fields:
+            found.setdefault(field, set()).update(given)
+    return found

@@ -50,7 +50,13 @@ def shape_of(files: ProtoFiles) -> Shape:
                 tagged += [TaggedField(identity, field.name, tags) for identity in row.identities]
         table.append((message.file.name in _TRANSPARENT, tuple(fields)))
     values = tuple(tuple(each.number for each in enum.values) if enum else () for enum in enums)
-    return Shape(PROTOBUF, (tuple(table), roots, values), tuple(tagged), tuple(renamed))
+    packages = tuple((_owner(message), message.file.package) for message in messages)
+    return Shape(PROTOBUF, (tuple(table), roots, values), tuple(tagged), tuple(renamed), packages)
+
+
+def _owner(message: Descriptor) -> str:
+    """Neither a new package nor a new number may free a field of its tags."""
+    return message.full_name.removeprefix(message.file.package + ".")
 
 
 def _row(message: Descriptor, field: FieldDescriptor, inner: int, closed: int) -> FieldRow:
@@ -62,9 +68,7 @@ def _row(message: Descriptor, field: FieldDescriptor, inner: int, closed: int) -
     label = "optional" if field.has_presence and not message.GetOptions().map_entry else "implicit"
     if field.is_repeated or field.is_required:
         label = "repeated" if field.is_repeated else "required"
-    # A new package and a new number are compatible changes, so neither may free a field of its tags.
-    owner = message.full_name.removeprefix(message.file.package + ".")
-    enum = field.enum_type
+    owner, enum = _owner(message), field.enum_type
     return FieldRow(
         field.number,
         tuple(dict.fromkeys((field.name, field.name if field.is_extension else field.json_name))),

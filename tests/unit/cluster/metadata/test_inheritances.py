@@ -69,7 +69,7 @@ def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine)
     run(machine, CopySchemas(((VERSION, SCHEMA),)))
     run(machine, InRealm(REALM, 2, CopySchemas(((VERSION, replace(SCHEMA, text="false")),))))
 
-    async def shape(_job, source):
+    async def shape(_job, source, _metadata):
         return source[1].encode()
 
     async def shapes():
@@ -77,7 +77,7 @@ def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine)
         plans = {topic: TopicPlan(0, machine.image, topic, (CARDS,), b"") for topic in (STORED, "orders")}
         return [await enforcer._supplies(topic, plan, [7], [], float("inf")) for topic, plan in plans.items()]
 
-    assert asyncio.run(shapes()) == [[(7, 7, b"false")], [(7, 7, b"1")]]
+    assert asyncio.run(shapes()) == [[(7, 7, b"false", ((), ()))], [(7, 7, b"1", ((), ()))]]
 
 
 def test_the_logs_of_a_transform_count_an_inherited_mask(machine):

@@ -1,0 +1,148 @@
+"""What the versions of schemas add to masks: the fields that tags select, and the other names of fields."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from rivven.rules.masks import Growth
+from rivven.rules.rule import MaskField
+from rivven.rules.selection import Selection, Selector, dotted_names
+from rivven.schemas.shape import Shape
+from rivven.schemas.tag_paths import TagPath
+
+
+class VersionedMask(NamedTuple):
+    rule: str
+    config: MaskField
+    versions: list[Shape]
+    """All versions of the topic's subject and of the rule's `subjects`."""
+
+
+def selection_of(
+    masks: Sequence[VersionedMask],
+    siblings: Sequence[Shape],
+    referenced: Sequence[Shape],
+    token_key: bytes,
+    growth: Growth,
+    keys: bool = False,
+    writing: bool = False,
+) -> Selection:
+    """`siblings` and `referenced` are the `Relatives` of the schema that is to be walked."""
+    selectors = [_selector(mask, referenced) for mask in masks]
+    fields = [field for mask in masks for field in mask.config.fields]
+    wanted = {name for field in fields for name in (*field.split("/"), *dotted_names(field))}
+    own = {id(shape): shape for mask in masks for shape in mask.versions}
+    evolved = {
+        id(s): s for mask in masks if mask.config.tags or len(mask.versions) > 1 for s in mask.versions
+    }
+    other_names = _other_names({name for field in fields for name in field.split("/")}, [*evolved.values()])
+    weak_names = _other_names(wanted, [*own.values(), *siblings, *referenced])
+    return Selection(selectors, token_key, growth, keys, writing, other_names, weak_names)
+
+
+def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
+    """Tags add up over all versions, so that no new version can unmask a field."""
+    wanted, shapes = mask.config.tags, mask.versions
+    selector = Selector(mask.rule, mask.config, {}, {}, {}, {})
+    if not wanted:
+        return selector
+    mixed = len({shape.type for shape in shapes}) > 1
+    for shape in shapes:
+        for identity, name, tags in shape.tagged:
+            for tag in [tag for tag in tags if tag in wanted][:1]:
+                if shape.type == "JSON":
+                    selector.tagged_fields[identity or name] = tag
+                else:
+                    selector.tagged_identities[identity] = tag
+                if mixed and name:  # Only the name carries over to another format.
+                    selector.tagged_fields[name] = tag
+    _follow_renames(selector.tagged_identities, shapes)
+    _add_weak_tags(selector, shapes, referenced, mixed)
+    return selector
+
+
+def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence[Shape], mixed: bool) -> None:
+    """The tags in the metadata of all versions, and those of referenced subjects."""
+    wanted, fields, identities = selector.config.tags, selector.weak_fields, selector.weak_identities
+    every, paths = [*shapes, *referenced], {}
+    for place, shape in enumerate(every):
+        for path, tags in shape.tag_paths:
+            for tag in [tag for tag in tags if tag in wanted][:1]:
+                if shape.type != "JSON":
+                    paths[path] = tag
+                    continue
+                # A referenced JSON Schema describes a part of the value, at any depth.
+                fields[path if place < len(shapes) else _last_name(path) or path] = tag
+                if mixed and (name := _last_name(path)):
+                    fields[name] = tag
+    for shape in referenced:
+        for identity, _, tags in shape.tagged if shape.type != "JSON" else ():
+            for tag in [tag for tag in tags if tag in wanted][:1]:
+                identities[identity] = tag
+    full_names = {each for shape in every for each in _full_names(shape)} if paths else set()
+    for path, tag in paths.items():
+        matches = TagPath(path).matches
+        for identity, full_name in full_names:
+            if matches(full_name):
+                identities[identity] = tag
+                if mixed:
+                    fields[identity.rpartition(".")[2]] = tag
+    identities.update(selector.tagged_identities)
+    _follow_renames(identities, every)
+
+
+def _last_name(field: str) -> str:
+    names = field.split("/") if field.startswith("/") else dotted_names(field) or [field]
+    return "" if names[-1] == "*" else names[-1]
+
+
+def _full_names(shape: Shape) -> Iterator[tuple[str, str]]:
+    """The identities of all fields that hold a name, each with a full name that `metadata.tags` may use."""
+    if shape.type == "JSON":
+        return
+    spaces: dict[str, list[str]] = {}
+    for owner, space in shape.namespaces:
+        spaces.setdefault(owner, []).append(space)
+    groups = (
+        [child[2] for node in shape.table for child in node[3]] if shape.type == "AVRO" else shape.renamed
+    )
+    for identity in (identity for group in groups for identity in group if "#" not in identity):
+        yield identity, identity
+        for space in filter(None, spaces.get(identity.rpartition(".")[0], ())):
+            yield identity, f"{space}.{identity}"
+
+
+def _follow_renames(tags: dict[str, str], shapes: list[Shape]) -> None:
+    for field in _renamed_fields(shapes) if tags else []:
+        for tag in [tags[each] for each in field if each in tags][:1]:
+            tags.update({each: tag for each in field if each not in tags})
+
+
+def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
+    """All identities of each field, also after a later version has dropped the alias that links two."""
+    links: dict[str, list[str]] = {}
+    for group in [group for shape in shapes for group in shape.renamed]:
+        for other in group[1:]:
+            links.setdefault(group[0], []).append(other)
+            links.setdefault(other, []).append(group[0])
+    fields: list[list[str]] = []
+    while links:
+        first, waiting = links.popitem()
+        fields.append([first])
+        while waiting:
+            identity = waiting.pop()
+            if identity in links:
+                fields[-1].append(identity)
+                waiting += links.pop(identity)
+    return fields
+
+
+def _other_names(wanted: set[str], shapes: list[Shape]) -> dict[str, list[bytes]]:
+    """By a field's identity, those of its names in all versions that are wanted."""
+    found: dict[str, list[bytes]] = {}
+    for identities in _renamed_fields(shapes) if wanted else []:
+        names = sorted([name.encode() for name in wanted & {each.rpartition(".")[2] for each in identities}])
+        if names:
+            found.update(dict.fromkeys(identities, names))
+    return found
