@@ -91,7 +91,10 @@ def update(session: CliSession, /, name: str, source: Path | None, output: str, 
     given["properties"] = source and bridges.source_properties(source)
     if all(value is None for value in given.values()):
         raise click.UsageError("Give --from, --topics or --groups.")
-    done(output, f"updated the bridge {name}", session.admin.patch(path("bridges", name), given))
+    changed = session.admin.patch(path("bridges", name), given)
+    if changed["note"]:
+        warn(changed["note"])
+    done(output, f"updated the bridge {name}", changed)
 
 
 @bridge.command("list")

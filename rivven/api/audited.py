@@ -29,6 +29,7 @@ from rivven.audit.events import (
 from rivven.audit.requests import CURRENT, current_request_id
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
+from rivven.protocol.namespaces import realm_of
 from rivven.protocol.pieces import abreast
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
@@ -163,6 +164,8 @@ def change_event(
         return in_realm(event, realm or subject.principal.realm)
     kind, _, name = resource.partition(":")
     realm = name if kind in ("tenant", "namespace") else realm
+    if kind == "topic" and event_type in ("key_change", "cluster_change"):  # These reach tenants' topics.
+        realm = realm or realm_of(name)
     return by_operator(event, realm) if realm else event
 
 

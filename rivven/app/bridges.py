@@ -18,6 +18,7 @@ from rivven.bridges.credentials import opened_properties
 from rivven.bridges.following import BridgeFollower, BridgeParts
 from rivven.bridges.mirroring import Mirroring
 from rivven.bridges.nodes import BridgeNodes
+from rivven.bridges.rule_check import RuleCheck
 from rivven.bridges.service import BridgeService
 from rivven.bridges.source import SourceCluster
 from rivven.bridges.terms import agree, client_id
@@ -42,6 +43,7 @@ class LiveBridges:
             self._source_of,
             self._full,
             self._copied,
+            RuleCheck(s.metadata, s.client_workers, s.data_rules.own, s.data_rules.given),
         )
         self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
         self._parts = BridgeParts(
@@ -56,7 +58,7 @@ class LiveBridges:
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
         self.service = BridgeService(
-            self._parts, s.bridge_secret.get, self._connect, self._check_regions, ports
+            self._parts, s.bridge_secret.get, self._connect, self._check_regions, ports, s.data_rules.own
         )
         self._changed = asyncio.Event()
         s.metadata.on_commit(self._committed)

@@ -43,6 +43,10 @@ class LiveDataRules:
             rules += self._local_rules
         return self.given(topic, rules) if rules else None
 
+    def own(self, topic: str) -> tuple[DataRule, ...]:
+        """The rules of a mirror, also of a future one, without those that it has inherited."""
+        return (*self._metadata.image.own_rules_covering(topic), *self._local_rules)
+
     def tried(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
         """What would hold at this node if these were the topic's rules."""
         return self.given(topic, (*rules, *self._local_rules))

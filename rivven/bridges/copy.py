@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from rivven.bridges import batches
 from rivven.bridges.batches import GAP_MAX, TRUNCATED, CannotMirror
+from rivven.bridges.rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.clock import Clock
 from rivven.cluster.metadata.bridges import Bridge, Bridges, Mirror
 from rivven.cluster.metadata.service import MetadataService
@@ -52,6 +53,7 @@ class CopyContext:
     """Why a topic may store no more, if a quota says so."""
     copied: Callable[[Bridge, str, int, int, int, int], None]
     """Gets the topic, partition, first offset, next offset and bytes of each append."""
+    rule_check: RuleCheck
     room: memoryview = field(default_factory=lambda: memoryview(bytearray(INLINE_INFLATED_MAX)))
 
 
@@ -63,6 +65,14 @@ class CopyPosition(NamedTuple):
     """The source's leader epoch of the last batch, or -1 (KIP-320)."""
     compares: bool
     leader_epoch: int
+
+
+class _RuleWait(NamedTuple):
+    problem: str
+    rules: Rules
+    version: int
+    """That of the metadata. Only a change there, such as a new schema, can let the batch pass."""
+    until: float
 
 
 class PartitionCopy:
@@ -92,6 +102,7 @@ class PartitionCopy:
         """The source's end at a later time, and that time."""
         self._interrupted = True
         self._closed_in = -1
+        self._wait: _RuleWait | None = None
 
     # -- what the metadata says ------------------------------------------------------------------------------
 
@@ -121,12 +132,24 @@ class PartitionCopy:
         failure = self._failure if self._failures >= QUIET_FAILURES else ""
         return self._context.full(self.partition.topic_name) or failure
 
+    @property
+    def rule_wait(self) -> str:
+        """Names the rule on write that keeps the next batch out, if there is one."""
+        wait = self._wait
+        return wait.problem if wait is not None and wait.rules == self._rules() else ""
+
+    def _rules(self) -> Rules:
+        return self._context.rule_check.rules(self.partition.topic_name)
+
     # -- asking ----------------------------------------------------------------------------------------------
 
     def ready(self, now: float) -> bool:
         """Whether there is room for more, on the disk and at the other replicas."""
         context, partition = self._context, self.partition
         if now < self.retry_at or not context.replicas.directory.accepting:
+            return False
+        wait = self._wait
+        if wait and self.rule_wait and (now < wait.until or wait.version == context.metadata.image.version):
             return False
         committed = partition.high_watermark >= min(self._committed_by, partition.log_end_offset)
         return committed and context.full(partition.topic_name) is None
@@ -150,7 +173,7 @@ class PartitionCopy:
         log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._begin
         end = log.log_end_offset
         if self._reached != (epoch, end):  # Another node has led meanwhile, or a write has failed.
-            self._reached, self._last_epoch, self._goal = (epoch, end), -1, (0, 0)
+            self._reached, self._last_epoch, self._goal, self._wait = (epoch, end), -1, (0, 0), None
             self._level_ms = self._level_ms if end >= self._committed_by else 0
             self.doubt()
         if not self.compared and end > max(begin, log.log_start_offset):
@@ -229,10 +252,15 @@ class PartitionCopy:
 
     async def _store(self, asked: CopyPosition, records: memoryview, source_end: int) -> bool:
         end = self.partition.log_end_offset
-        taken, last_epoch = await self._checked(asked, records)
+        taken, epochs = await self._checked(asked, records)
+        context, topic = self._context, self.partition.topic_name
+        rules, version, verdict = self._rules(), context.metadata.image.version, RuleVerdict(len(taken))
+        if rules and taken:
+            verdict = await context.rule_check.judge(topic, rules, records, taken)
         if not self._still_at(asked):
             return False
-        self.compared = True
+        self.compared, taken = True, taken[: verdict.passed]
+        self._note_wait(verdict, rules, version)
         paused_ms = self.paused_ms
         if taken or source_end <= end:
             self.paused_ms = 0
@@ -250,16 +278,29 @@ class PartitionCopy:
             reached = self.partition.leader_epoch, self.partition.log_end_offset
             if not self.wanted or reached != (asked.leader_epoch, first):
                 return True
-        if taken:
+        if taken and rules == self._rules():  # After a change of the rules, the batches are fetched again.
+            assert self.mirror is not None
+            context.rule_check.report(self.mirror.bridge, topic, verdict.outcomes)
             await self._append(asked, records[: sum(header.size_bytes for header in taken)])
-            self._last_epoch = last_epoch
+            self._last_epoch = epochs[len(taken) - 1]
         return self.partition.log_end_offset > end
 
-    async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], int]:
-        """Adopt the batches up to the first that is bad or far off. Also returns the last one's epoch."""
+    def _note_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:
+        """The wait begins with the answer whose first batch may not be stored, and is reported once."""
+        context, mirror, before = self._context, self.mirror, self.rule_wait
+        assert mirror is not None
+        self._wait = None
+        if verdict.problem and not verdict.passed:
+            until = context.clock.monotonic() + RETRY_SECONDS_MAX
+            self._wait = _RuleWait(verdict.problem, rules, version, until)
+            if verdict.refused is not None and verdict.problem != before:
+                context.rule_check.report(mirror.bridge, self.partition.topic_name, [verdict.refused])
+
+    async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], list[int]]:
+        """Adopt the batches up to the first that is bad or far off. Also returns their source's epochs."""
         context, turn = self._context, this_turn()
         taken: list[BatchHeader] = []
-        epochs, unsure = [-1], []
+        epochs, unsure = [], []
         try:
             for batch, original in batches.whole_batches(records, asked.offset):
                 if taken and original.last_offset - taken[-1].last_offset > GAP_MAX:
@@ -281,7 +322,7 @@ class PartitionCopy:
             taken = [header for header in taken if header.base_offset < bad[0]]
             if not taken:
                 raise batches.corrupt(*bad)
-        return taken, epochs[len(taken)]
+        return taken, epochs
 
     def _check_tombstones(self, end: int, taken: list[BatchHeader]) -> None:
         """After delete.retention.ms, what compaction has removed may include a tombstone or a marker."""

@@ -30,7 +30,9 @@ class CopyAudit:
         self._metrics.copied(bridge.name, size)
 
     def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
-        self._write(bridge, "bridge_change", action, {}, result, reason)
+        """All actions but `problem` are steps of a promotion, which the operator has asked for."""
+        facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
+        self._write(bridge, "bridge_change", action, facts, result, reason)
 
     def flush(self) -> None:
         copied, self._copied = self._copied, {}

@@ -21,6 +21,7 @@ from rivven.bridges.copy_audit import CopyAudit
 from rivven.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.bridges.plan import NAME_TAKEN, mirrored_topics, plan_topics
 from rivven.bridges.promotion import Position, all_closed, grouped, promotion_step, some_of
+from rivven.bridges.rule_check import RULE_WAIT
 from rivven.bridges.source import SourceCluster
 from rivven.bridges.survey import SourceGroups, Survey
 from rivven.bridges.terms import UnwelcomeSource
@@ -256,6 +257,7 @@ class BridgeFollower:
                 if first is None:
                     first, first_at = seen.ends, answered_at
                 obstacles = {name: text for name, text in found.topics.items() if text != NAME_TAKEN}
+                obstacles |= {at: text for at, text in self._held_up.items() if text.startswith(RULE_WAIT)}
                 obstacles |= self._stopped() | self._refused_groups()
                 # Equal ends prove nothing where the source was truncated and has grown again.
                 copied = {each: end for each, end in seen.copied.items() if each in self._compared}
@@ -295,7 +297,12 @@ class BridgeFollower:
             step = all_closed(partitions, {each for each, (_, report) in reports.items() if report.closed})
             self._found.waiting = step.reason
             if step.action == "close":
-                await self._move("promoted", note)
+                missing = [
+                    f"{name}-{index} lacks records ({report.problem})"
+                    for (name, index), (_, report) in reports.items()
+                    if report.problem.startswith(RULE_WAIT)
+                ]
+                await self._move("promoted", "; ".join(filter(None, (note, some_of(missing, 3)))))
             await asyncio.sleep(_STEP_SECONDS / 5)
 
     async def _move(self, state: BridgeState, note: str) -> None:

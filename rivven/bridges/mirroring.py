@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from rivven.bridges.copy import CopyContext, PartitionCopy
 from rivven.bridges.fetching import BridgeFetching
+from rivven.bridges.rule_check import RuleCheck
 from rivven.bridges.source import SourceCluster
 from rivven.clock import Clock
 from rivven.cluster.metadata.bridges import Bridge, Bridges, StopMirror
@@ -54,8 +55,9 @@ class Mirroring:
         source_of: Callable[[Bridge], Awaitable[SourceCluster]],
         full: Callable[[str], str | None],
         copied: Callable[[Bridge, str, int, int, int, int], None],
+        rule_check: RuleCheck,
     ) -> None:
-        self._context = CopyContext(metadata, replicas, workers, clock, full, copied)
+        self._context = CopyContext(metadata, replicas, workers, clock, full, copied, rule_check)
         self._tasks = tasks
         self._source_of = source_of
         self._copies: dict[Partition, PartitionCopy] = {}
@@ -74,7 +76,7 @@ class Mirroring:
                 partition.high_watermark,
                 copy.source_end,
                 copy.copied_bytes,
-                copy.stopped or (copy.problem if copy.wanted else ""),
+                copy.stopped or (copy.problem if copy.wanted else "") or copy.rule_wait,
                 copy.closed,
                 copy.compared,
             )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from typing import Final
 from uuid import UUID
 
@@ -14,11 +14,13 @@ from msgspec.structs import replace
 from rivven.api.cluster_ids import is_id_of
 from rivven.bridges.credentials import opened_properties, sealed_properties
 from rivven.bridges.following import BridgeParts
-from rivven.bridges.plan import NAME_TAKEN, mirrored_topics
+from rivven.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
 from rivven.bridges.promotion import Position, some_of
+from rivven.bridges.rule_check import Rules
 from rivven.bridges.source import SourceCluster
 from rivven.bridges.survey import Survey
 from rivven.cluster.metadata.bridges import WHOLE_TOPIC, Bridge, ChangeBridge, CreateBridge
+from rivven.cluster.metadata.mirror_rules import WAITS, can_hold_up
 from rivven.errors import InvalidRequest, RivvenError
 
 _TRY_SECONDS: Final = 12.0
@@ -61,10 +63,12 @@ class BridgeService:
         connect: Callable[[Mapping[str, str]], SourceCluster],
         check_regions: Callable[[Bridge, str, str], None],
         ports: Collection[int],
+        own_rules: Callable[[str], Rules],
     ) -> None:
         self._parts, self._metadata = parts, parts.metadata
         self._secret, self._connect, self._check_regions = secret, connect, check_regions
         self._own_ports = {(self._metadata.node_id, port) for port in ports}
+        self._own_rules = own_rules
 
     async def create(
         self,
@@ -105,14 +109,26 @@ class BridgeService:
                 properties, asked.bridge_id, [await self._secret()], self._parts.entropy
             )
             asked = await self._metadata.submit(CreateBridge(replace(asked, sealed=sealed)))
-        own = mirrored_topics(asked, self._metadata.image)
-        if taken := [
-            each
-            for each in survey.topics
-            if asked.prefix + each in self._metadata.image.topics and each not in own
-        ]:
-            return replace(asked, note=f"these topics are here already, and are left alone: {some_of(taken)}")
-        return asked if survey.topics else replace(asked, note="the login sees no topic that matches yet")
+        notes = self._warnings(asked, survey.topics)
+        if not survey.topics:
+            notes.insert(0, "the login sees no topic that matches yet")
+        return replace(asked, note="; ".join(notes))
+
+    def _warnings(self, bridge: Bridge, found: Collection[str]) -> list[str]:
+        """They are about the topics that were `found` at the source, and those that the patterns name."""
+        image = self._metadata.image
+        own = mirrored_topics(bridge, image)
+        names = {*found, *(each for each in bridge.topics if "*" not in each and is_wanted(bridge, each))}
+        taken = {each for each in names if bridge.prefix + each in image.topics and each not in own}
+        covered: dict[str, list[str]] = {}
+        for name in names - taken:
+            for rule in filter(can_hold_up, self._own_rules(bridge.prefix + name)):
+                covered.setdefault(rule.name, []).append(name)
+        notes = [f"these topics are here already, and are left alone: {some_of(taken)}"] if taken else []
+        if covered:
+            rules = some_of(f"{rule} ({some_of(topics, 3)})" for rule, topics in covered.items())
+            notes.append(f"rules on write hold here: {rules}; a mirror {WAITS}")
+        return notes
 
     async def update(
         self,
@@ -135,15 +151,28 @@ class BridgeService:
             key_id=key_id,
         )
         changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
+        found: Collection[str] = ()
+        if properties is None and topics is not None:
+            with suppress(RivvenError):  # Patterns can change while the source is down.
+                found = (await self._look(changed))[0].topics
         if properties is not None:
-            await self._try(changed, properties)
+            found = (await self._try(changed, properties)).topics
             change = replace(
                 change,
                 sealed=sealed_properties(
                     properties, bridge.bridge_id, [await self._secret()], self._parts.entropy
                 ),
             )
-        return changed if validate_only else await self._metadata.submit(change)
+        changed = changed if validate_only else await self._metadata.submit(change)
+        notes = [] if topics is None else self._warnings(changed, found)
+        return replace(changed, note="; ".join(notes)) if notes else changed
+
+    async def _look(self, bridge: Bridge) -> tuple[Survey, dict[Position, int]]:
+        """The source's topics and their ends."""
+        async with _within(_LOOK_SECONDS, bridge):
+            with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
+                survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
+                return survey, await survey.ends(survey.topics)
 
     async def _try(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
         if sum(map(len, (*properties, *properties.values()))) > PROPERTY_CHARACTERS_MAX:
@@ -175,21 +204,16 @@ class BridgeService:
             raise InvalidRequest(some_of(problems, 3))
         return survey
 
-    async def status(self, bridge: Bridge) -> BridgeStatus:
+    async def status(self, bridge: Bridge, *, ask_source: bool = True) -> BridgeStatus:
         """The source is asked first, so a lag of 0 says that all is here which it had before the call."""
         if bridge.state == "promoted":
             return BridgeStatus(0, "", "", [], {}, {}, 0)
         survey, ends, problem = None, dict[Position, int](), ""
-        if bridge.state in ("following", "paused"):  # A promotion asks often enough by itself.
+        if ask_source and bridge.state in ("following", "paused"):  # A promotion asks often enough by itself.
             try:
-                async with _within(_LOOK_SECONDS, bridge):
-                    with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
-                        survey = await Survey.of(
-                            source, bridge, mirrored_topics(bridge, self._metadata.image)
-                        )
-                        ends = await survey.ends(survey.topics)
+                survey, ends = await self._look(bridge)
             except RivvenError as error:
-                survey, problem = None, error.message
+                problem = error.message
         reports, findings = await self._parts.nodes.gather(bridge)
         image, rows, lags = self._metadata.image, [], list[int | None]()
         topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import msgpack
 
 from rivven.cluster.metadata.data_rules import TopicCover, check_size
+from rivven.cluster.metadata.mirror_rules import mirror_warnings
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.subject_records import in_context, topic_of_subject
 from rivven.cluster.metadata.subjects import Subjects
@@ -82,6 +83,10 @@ class RuleReview:
     ) -> list[str]:
         """They name only topics that the caller may describe."""
         found: list[str] = []
+        async for mirrors in this_turn().slices(mirror_warnings(metadata, rules), 50):
+            found += [
+                text for topic, text in mirrors if len(found) < WARNINGS_MAX // 4 and _sees(call, topic)
+            ]
         named = ((rule, topic) for rule in rules for topic in rule.topics if not topic.endswith(WILDCARD))
         async for some in this_turn().slices(named, 50):
             for rule, topic in some:

@@ -76,7 +76,7 @@ class BridgeHandler(Handler):
         if any(key in planned and planned[key].before is None for key in comes):
             change.note = "the source is tried once the namespace exists"
         else:
-            self._send(change, validate_only=True)
+            change.note = self._send(change, validate_only=True)
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change] = changes
@@ -85,13 +85,13 @@ class BridgeHandler(Handler):
         else:
             self._send(change, validate_only=False)
 
-    def _send(self, change: PlannedChange, *, validate_only: bool) -> None:
+    def _send(self, change: PlannedChange, *, validate_only: bool) -> str:
+        """Returns the broker's warning."""
         assert change.wanted is not None
         body = {name: value for name, value in change.differing.items() if name != "address"}
         body["validate_only"] = validate_only
         if change.before is None or change.differing.keys() & {"address", "key_id"}:
             body["properties"] = change.wanted.more["properties"]
         if change.before is None:
-            self.site.api.post(path("bridges"), {"name": change.key.name, **body})
-        else:
-            self.site.api.patch(path("bridges", change.key.name), body)
+            return str(self.site.api.post(path("bridges"), {"name": change.key.name, **body})["note"])
+        return str(self.site.api.patch(path("bridges", change.key.name), body)["note"])

@@ -39,22 +39,27 @@ class TopicRules:
 
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview:
         """What to append in place of a batch that has passed the usual checks. Raises RivvenError."""
-        topic, reports = self._topic, self._enforcer.reports
-        batch, refusals, warnings, findings, warned, counts = await self.trial_write(records)
-        reports.matched(topic, counts)
-        reports.found(subject, topic, findings)
-        if refusals:
-            reports.refused(subject, topic, Counter(each.rule for each in refusals))
-            errors = tuple((each.record, each.message) for each in refusals)
+        written = await self.trial_write(records)
+        self.report(subject, written)
+        if written.refusals:
+            errors = tuple((each.record, each.message) for each in written.refusals)
             raise InvalidRecord(errors[0][1], errors)
-        reports.warned(subject, topic, warned, warnings)
-        if batch is None:
+        if (batch := written.batch) is None:
             return records
         if len(batch) > max_bytes:
             raise RivvenError(
                 "with its masks, the batch exceeds max.message.bytes", ErrorCode.MESSAGE_TOO_LARGE
             )
         return memoryview(bytearray(batch))
+
+    def report(self, subject: Subject, written: Written) -> None:
+        topic, reports = self._topic, self._enforcer.reports
+        reports.matched(topic, written.counts)
+        reports.found(subject, topic, written.findings)
+        if written.refusals:
+            reports.refused(subject, topic, Counter(each.rule for each in written.refusals))
+        else:
+            reports.warned(subject, topic, written.warned, written.warnings)
 
     async def trial_write(self, records: Buffer) -> Written:
         """What the rules on write make of a batch. Reports nothing."""

@@ -133,11 +133,15 @@ class MetadataImage(Image):
             return Translation(prefix)
         return self.realms.images[namespace.name].of(Sharing).translation(prefix)
 
-    def rules_covering(self, stored: str) -> tuple[DataRule, ...]:
-        """A topic has the rules on data of the namespace that owns it. The broker's own topics have none."""
+    def own_rules_covering(self, stored: str) -> tuple[DataRule, ...]:
+        """The rules on data that the namespace which owns a topic has for it."""
         realm = realm_of(stored) if self.realms.last_number else ""
         owner = self.realms.images.get(realm) if realm else self
-        rules = () if owner is None else owner.of(DataRules).covering(local(stored) if realm else stored)
+        return () if owner is None else owner.of(DataRules).covering(local(stored) if realm else stored)
+
+    def rules_covering(self, stored: str) -> tuple[DataRule, ...]:
+        """With those that a mirror has inherited. The broker's own topics have none."""
+        rules = self.own_rules_covering(stored)
         topic = self.topics.get(stored) if rules or self.inherited else None
         if topic is not None and topic.topic_id in self.inherited:
             rules = joined(rules, self.inherited[topic.topic_id].rules)

@@ -57,6 +57,12 @@ class BridgePromotion(Input):
     force: bool = Field(default=False, description="Do not wait for the source, which may be gone.")
 
 
+class StatusQuery(Input):
+    ask_source: bool = Field(
+        default=True, description="Otherwise the lag is that of the leaders' last fetch."
+    )
+
+
 class BridgeInfo(BaseModel):
     name: str
     state: BridgeState
@@ -109,6 +115,15 @@ class _BridgeHandlers:
     def _named(self, call: AdminRequest) -> Bridge:
         return self._metadata.image.of(Bridges).bridge(call.path["name"])
 
+    def realm_of(self, call: AdminRequest) -> str:
+        """The namespace that the bridge of a request copies into, if both exist."""
+        image = self._metadata.image
+        if "name" in call.path:
+            found = image.of(Bridges).by_name.get(call.path["name"])
+            return found.realm if found else ""
+        into: str = call.body.into if "/" in call.body.into else f"{call.body.into}/default"
+        return into if into in image.realms.namespaces else ""
+
     def _shown(self, bridge: Bridge) -> BridgeInfo:
         own = {name: getattr(bridge, name) for name in BridgeInfo.model_fields if hasattr(bridge, name)}
         image = self._metadata.image
@@ -122,7 +137,7 @@ class _BridgeHandlers:
 
     async def status(self, call: AdminRequest) -> BridgeStatusInfo:
         bridge = self._named(call)
-        found = await self._service().status(bridge)
+        found = await self._service().status(bridge, ask_source=call.query.ask_source)
         return BridgeStatusInfo(**self._shown(bridge).model_dump(), **to_builtins(found))
 
     async def create(self, call: AdminRequest) -> BridgeInfo:
@@ -153,7 +168,7 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
     def change(operation: str) -> Callable[..., Route]:
         return partial(
             Route, reach=Reach.OPERATOR, permission=Permission(Operation.ALTER), response=BridgeInfo,
-            audited="bridge_change", target="bridge:{name}",
+            audited="bridge_change", target="bridge:{name}", concerns=own.realm_of,
             facts=lambda call: {"operation": operation, **_facts(call)},
         )  # fmt: skip
 
@@ -162,7 +177,10 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             "/v1/bridges", handler=own.listing, response=Listing[BridgeInfo], query=PageQuery,
             summary="The bridges into this cluster",
         ),
-        see(one, handler=own.status, response=BridgeStatusInfo, summary="A bridge with its lag and problems"),
+        see(
+            one, handler=own.status, response=BridgeStatusInfo, query=StatusQuery,
+            summary="A bridge with its lag and problems",
+        ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
             target="cluster", names=lambda call: f"bridge:{call.body.name}",

@@ -32,6 +32,7 @@ from rivven.errors import InvalidRequest
 from rivven.http.admin.large_answers import JSON, require_on_topic, require_on_topics, with_items
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Raw, Route
+from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -331,6 +332,7 @@ def _change(
         audited="cluster_change",
         target=target,
         facts=_facts,
+        concerns=lambda call: realm_of(getattr(call.body, "topic", None) or ""),
     )
 
 

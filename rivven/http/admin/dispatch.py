@@ -155,6 +155,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         self.access = call.access
         self._route = route
         self._call = call
+        self._concerned = ""
 
     def __str__(self) -> str:
         return f"{self._route.method} {self._route.path}"
@@ -186,6 +187,9 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         return not isinstance(answer, Problem)
 
     async def intents(self) -> list[AuditEvent]:
+        route, call = self._route, self._call
+        if route.concerns is not None and not call.subject.principal.realm:
+            self._concerned = route.concerns(call)  # The handler may delete what tells it.
         return self._events(INTENT)
 
     async def results(self, answer: Any) -> list[AuditEvent]:
@@ -204,8 +208,5 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         target = call.made or (route.named_target(call.path) if route.names is None else route.names(call))
         facts = {} if route.facts is None else route.facts(call)
         details = {"route": str(self), "client_id": call.subject.client_id, **facts}
-        return [
-            change_event(
-                call.subject, call.request_id, route.audited, action, target, result, reason, details
-            )
-        ]
+        what = route.audited, action, target, result, reason, details
+        return [change_event(call.subject, call.request_id, *what, self._concerned)]

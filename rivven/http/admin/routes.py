@@ -137,6 +137,8 @@ class Route:
     target: str = "cluster"
     names: Callable[[AdminRequest], str] | None = None
     facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
+    concerns: Callable[[AdminRequest], str] | None = None
+    """The tenant or namespace whose trail also gets the events, if the caller is of the root."""
     relayed: bool = False
     """The handler acts only through Kafka requests, which are audited in place of the route."""
     only_asks: bool = False

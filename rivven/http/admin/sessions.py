@@ -49,6 +49,10 @@ def routes(sessions: Sessions) -> list[Route]:
     async def listing(call: AdminRequest) -> Listing[SessionInfo]:
         return page(visible(call), lambda session: session.id, session_info, call.query)
 
+    def realm_of(call: AdminRequest) -> str:
+        subjects = (each.subject for each in visible(call) if each.id == call.path["id"])
+        return next((subject.principal.realm for subject in subjects if subject), "")
+
     async def kill(call: AdminRequest) -> None:
         session = next((each for each in visible(call) if each.id == call.path["id"]), None)
         if session is None:
@@ -78,6 +82,7 @@ def routes(sessions: Sessions) -> list[Route]:
             status=204,
             audited="session_change",
             target="session:{id}",
+            concerns=realm_of,
             in_realms=True,
         ),
     ]

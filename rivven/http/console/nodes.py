@@ -16,6 +16,7 @@ from msgspec import Struct, msgpack, structs
 from rivven.api.dispatch import Dispatch
 from rivven.api.gate import NotAuthenticated
 from rivven.api.session import ListenerFacts, Session
+from rivven.audit.events import AuditEvent, by_operator
 from rivven.audit.reading import EventFilter
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.links import Buffers, Call, Links, decoded
@@ -238,12 +239,20 @@ class ConsoleNodes:
         if isinstance(question, ListIdsLikeStoredNames):
             return await self._ids_like_stored_names()
         if isinstance(question, EndSession):
-            return self._sessions.kill(question.id, question.reason)
+            return self._end_session(question)
         if isinstance(question, ListSessions):
             shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
             found, position = await paged(shown, _session_key, ListQuery(**question.query))
             return {"items": [session_info(session).model_dump() for session in found], **position}
         return await self._about_the_trail(question)
+
+    def _end_session(self, question: EndSession) -> bool:
+        """Only this node knows whose session it is, so it tells the tenant's trail."""
+        for each in self._sessions.all():
+            if each.id == question.id and each.subject and (realm := each.subject.principal.realm):
+                event = AuditEvent("session_change", "delete", f"session:{each.id}", reason=question.reason)
+                self._trail.event(by_operator(event, realm))
+        return self._sessions.kill(question.id, question.reason)
 
     async def _about_the_trail(self, question: SearchAudit | VerifyAudit) -> Any:
         if self._audit_files is None:

@@ -7,6 +7,7 @@ import errno
 from uuid import UUID
 
 from rivven.bridges.mirroring import Mirroring
+from rivven.bridges.rule_check import RuleCheck
 from rivven.cluster.metadata.bridges import Bridge, Bridges, CreateBridge, ForMirror, MoveBridge
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
@@ -50,6 +51,7 @@ class MirrorWorld(World):
             source_of,
             lambda _: self.quota,
             lambda *_: None,
+            RuleCheck(process.metadata, workers, lambda _topic: (), None),
         )
         process.mirroring.start()
 

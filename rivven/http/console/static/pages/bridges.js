@@ -4,16 +4,33 @@ import { count } from "../format.js";
 import { list } from "../views.js";
 
 const TONES = { following: "good", paused: "warn", promoting: "warn", closing: "warn", promoted: "" };
+const PROBLEMS_SHOWN = 5;
+
+async function withProblems(part) {
+  const found = await get("/v1/bridges", part);
+  await Promise.all(found.items.map(async (bridge) => {
+    // The bridge may have been deleted since the listing.
+    const status = await get(`/v1/bridges/${bridge.name}`, { ask_source: false }).catch(() => ({}));
+    const { problem, topic_problems = {}, partitions = [] } = status;
+    bridge.problems = [
+      problem,
+      ...Object.entries(topic_problems).map(([topic, text]) => `${topic}: ${text}`),
+      ...partitions.map((each) => each.problem && `${each.topic}-${each.partition}: ${each.problem}`),
+    ].filter(Boolean);
+  }));
+  return found;
+}
 
 export default function bridges(page) {
-  const rows = list((part) => get("/v1/bridges", part), [
+  const rows = list(withProblems, [
     ["Bridge", ({ name, into }) => [name, into && detail(`into ${into}`)]],
     ["State", ({ state, note }) => [badge(state, TONES[state]), note && detail(note)]],
     ["Source", ({ address, source_region }) => [address, source_region && detail(source_region)]],
     ["Topics", ({ topics }) => badges(topics)],
     ["Groups", ({ groups }) => badges(groups)],
     ["Mirrors", ({ mirrors }) => count(mirrors.length), "number"],
+    ["Problems", ({ problems }) => problems.slice(0, PROBLEMS_SHOWN).map((text) => detail(text))],
   ], "No bridges to show. Create one with rivven bridge create.");
   page.every(5, rows.reload);
-  return [heading("Bridges", "They copy topics from other clusters. rivven bridge status shows their lag and problems."), rows];
+  return [heading("Bridges", "They copy topics from other clusters. rivven bridge status shows their lag and all problems."), rows];
 }
