@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
 from rivven_cli.exits import CommandFailed, Exit, from_client
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    yes_option,
+)
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
@@ -61,7 +70,7 @@ def create(
     replace_: bool,
     output: str,
 ) -> None:
-    """Create a user. A new user may do nothing until `rivven acl add` or a role says so."""
+    """Create a user, and name the ACLs and roles that already apply. Without any, it may do nothing."""
     password = _password(password_file, generate)
     if not replace_ and _exists(session, name):
         raise CommandFailed(
@@ -84,6 +93,7 @@ def create(
             from_client(failure).code,
         ) from None
     _tell(output, f"user {name} created", session.with_unheard(output, facts))
+    _warn_of_rights(session, name)
 
 
 @user.command("passwd")
@@ -198,7 +208,7 @@ def groups(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a user; its sessions end. ACLs that name it stay; see `rivven acl remove`."""
+    """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl remove`."""
     if dry_run:
         from rivven_client import trials
         from rivven_client.security import list_rules
@@ -207,7 +217,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         if not _exists(session, name):
             raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
         rules = len(list_rules(session.connection, [{"principal": f"User:{name}"}]))
-        text = f"user {name} would go; {rules} ACLs that name it would stay"
+        text = f"user {name} would go with its roles; {rules} ACLs that name it would stay"
         done(output, text, {"user": name, "rules_left": rules})
         return
     confirm(f"Delete user {name}?", yes)
@@ -239,6 +249,24 @@ def _put(
     put_user(session.connection, name, password, chosen, rounds)
     facts: dict[str, Any] = {"user": name, "mechanisms": list(chosen)}
     return {**facts, "password": password} if generate else facts
+
+
+def _warn_of_rights(session: CliSession, name: str) -> None:
+    from rivven_client.security import list_rules, user_rights
+
+    rights = []
+    try:
+        rights = user_rights(session.admin, name)
+    except ClientFailed as failure:
+        warn(f"the roles that already apply to user {name} were not looked up: {failure.reason}")
+        with suppress(ClientFailed):  # Kafka's API knows the ACLs.
+            rules = list_rules(session.connection, [{"principal": f"User:{each}"} for each in (name, "*")])
+            rights = [
+                f"ACL {rule.permission} {rule.operation} on {rule.resource_type} {rule.resource}"
+                for rule in rules
+            ]
+    for right in rights:
+        warn(f"already applies to user {name}: {right}")
 
 
 def _check_admin_api(session: CliSession) -> None:

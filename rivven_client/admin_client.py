@@ -74,6 +74,7 @@ class Admin(
     users = awaited(Blocking.users)
     put_user = awaited(Blocking.put_user)
     delete_user = awaited(Blocking.delete_user)
+    user_rights = awaited(Blocking.user_rights)
     tokens = awaited(Blocking.tokens)
     create_token = awaited(Blocking.create_token)
     rotate_token = awaited(Blocking.rotate_token)

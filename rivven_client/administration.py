@@ -186,8 +186,13 @@ class Admin(
 
     @changes
     def delete_user(self, name: str) -> None:
-        """Delete a user; its sessions end."""
+        """Delete a user; its sessions, tokens and roles end. ACLs that name it stay."""
         _security.delete_user(self.connection, name)
+
+    @reads
+    def user_rights(self, name: str) -> list[str]:
+        """The roles and ACLs that apply to a name, also before the user exists."""
+        return _security.user_rights(self.api, name)
 
     @reads
     def tokens(self) -> list[Item]:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
+from rivven_client.admin import AdminApi, path
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
@@ -115,6 +116,11 @@ def delete_user(connection: Connection, user: str) -> None:
         UserScramCredentialDeletion(user, info.mechanism) for info in described.scram_credential_infos
     ]
     changed(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
+
+
+def user_rights(api: AdminApi, user: str, groups: Sequence[str] = ()) -> list[str]:
+    """One line for each role and ACL that applies to the name, whether or not the user exists."""
+    return list(api.get(path("users", user, "rights"), [("groups", group) for group in groups])["rights"])
 
 
 def allowed_on_cluster(connection: Connection) -> Sequence[Any]:

@@ -11,6 +11,7 @@ from rivven.cluster.metadata.realms import DEFAULT_NAMESPACE
 from rivven.core.actions import (
     EVERY_NAMESPACE,
     RBAC_ACTIONS,
+    UNMASK,
     Grant,
     Permit,
     WordError,
@@ -57,7 +58,7 @@ def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish
         first, colon, rest = word.partition(":")
         if not colon:
             actions.append(word)
-        elif "." in first:
+        elif "." in first or first == UNMASK:
             pairs.append((first, rest))
         else:
             objects.append(word)

@@ -291,6 +291,7 @@ _OBJECTS: Mapping[str, str] = {
     "cache": f"topic:{CACHE_PREFIX}",
     "group": "group:",
     "transactional-id": "transactional-id:",
+    RULE: f"{RULE}:",
 }
 """The kinds of object inside a namespace, and how the resource of each begins."""
 
@@ -305,6 +306,7 @@ POLICY_ACTIONS: Mapping[str, tuple[str, tuple[str, ...]]] = {
     "cache.read": ("consume", ("cache",)),
     "cache.write": ("produce", ("cache",)),
     "cache.manage": ("manage", ("cache",)),
+    UNMASK: (UNMASK, (RULE,)),
     **{word: (word, _KINDS) for word in RBAC_ACTIONS},
 }
 """Action of a policy -> the action of its permission, and the kinds of object that it fits."""

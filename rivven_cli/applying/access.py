@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, astuple
 from pathlib import Path
 from typing import Annotated, Literal
@@ -35,6 +36,7 @@ from rivven_cli.output import warn
 from rivven_cli.unheard import revoking
 from rivven_client import security, trials
 from rivven_client.admin import path
+from rivven_client.failures import Refused
 from rivven_client.security import Rule
 
 Actions = Annotated[list[str], Meta(min_length=1)]
@@ -92,6 +94,11 @@ class UserHandler(Handler):
             require_complexity(change.wanted.password)
         elif change.before is None:
             change.note = "nobody knows its password until `rivven user passwd`"
+        if change.before is None:
+            with suppress(Refused):  # An older node lacks the route.
+                rights = security.user_rights(self.site.api, change.key.name, change.after.get("groups", ()))
+                notes = [change.note, *(f"already applies: {right}" for right in rights)]
+                change.note = "; ".join(filter(None, notes))
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], api = changes, self.site.api

@@ -113,6 +113,8 @@ class ApplyPlan:
         def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, bool, str]:
             key, deleting = change.key, change.wanted is None
             place, early = list(self.handlers).index(key.kind), self.handlers[key.kind].is_early(key)
+            if deleting and key.kind == "member":  # Before the users, whose deletion ends their roles.
+                place = len(self.handlers)
             last = key in own, key in own and key.kind == "user"
             return *last, deleting, -place if deleting else place, early == deleting, change.action
 

@@ -21,8 +21,15 @@ from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingK
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.output import show_one, warn
 from rivven_cli.session import CliSession
+from rivven_client.admin import path
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 
+_NOT_IN_FILES = {
+    "exports": "the export of {topic} to {to}; see `rivven topic export`",
+    "imports": "the import of {source} as {alias}; see `rivven topic import`",
+    "transforms": "the transform {name}; see `rivven transform deploy`",
+    "bridge-consents": "the consent to the bridge {name}; see `rivven bridge allow`",
+}
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}
 
 
@@ -42,7 +49,24 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
     if found.get("bridges"):  # A topic that is made before its bridge would never become a mirror.
         mirrors = BridgeHandler(site).mirrors()
         found["topics"] = [each for each in found["topics"] if each["name"] not in mirrors]
+    for line in _left_out(site):
+        warn(f"the file leaves out {line}")
     return {section: entries for section, entries in found.items() if entries} or {"topics": []}
+
+
+def _left_out(site: ApplySite) -> Iterator[str]:
+    """Names what exists and has no place in the file, as far as the caller may list it."""
+    lists = [(site.route(site.namespace, noun), text) for noun, text in _NOT_IN_FILES.items()]
+    lists.append((path("revocations"), "revocations of certificates and JWTs"))
+    if site.tenant:
+        lists.append((path("tenants", site.tenant, "idp-issuers"), "the identity provider {issuer}"))
+    for route, text in lists:
+        with suppress(ClientFailed):  # An older node lacks the route.
+            yield from dict.fromkeys(text.format_map(each) for each in site.api.listing(route))
+    if site.tenant:
+        with suppress(ClientFailed):
+            others = (each["name"] for each in site.api.listing(path("namespaces")))
+            yield from (f"what is inside the namespace {name}" for name in others if name != site.namespace)
 
 
 def apply_files(

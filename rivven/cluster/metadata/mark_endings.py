@@ -19,7 +19,7 @@ from rivven.cluster.metadata.quotas import QuotasChanged
 from rivven.cluster.metadata.realms import RealmDropped, RealmEvent
 from rivven.cluster.metadata.roles import RoleDeleted, RoleRevoked, Roles
 from rivven.cluster.metadata.topics import TopicDeleted, Topics
-from rivven.cluster.metadata.users import ScramCredentials, ScramDeleted
+from rivven.cluster.metadata.users import ScramDeleted, deleted_users
 from rivven.core.actions import TYPE_WORDS
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.types import AclBinding
@@ -63,7 +63,7 @@ def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
 
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
     """The kind and the name of all that these events of one realm remove."""
-    lost: dict[str, int] = {}
+    yield from (("user", user) for user in deleted_users(image, events))
     for event in events:
         match event:
             case TopicDeleted(topic_id):
@@ -86,10 +86,6 @@ def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
                 yield from (
                     ("rule", rule.name) for rule in image.of(DataRules).rules if rule.name not in left
                 )
-            case ScramDeleted(user):
-                lost[user] = lost.get(user, 0) + 1
-                if lost[user] == len(image.of(ScramCredentials).verifiers(user)):
-                    yield "user", user
 
 
 def _name_of(rule: AclBinding) -> str:

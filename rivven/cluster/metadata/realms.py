@@ -36,7 +36,7 @@ from rivven.cluster.metadata.subjects import REGISTRY_BYTES_MAX, Subjects
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.metadata.transforms import Transforms
-from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily
+from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
 from rivven.core.shares import room, tenant_room
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -485,6 +485,10 @@ class Realms:
             decided += [RealmEvent(realm, event) for event in events]
             for deleted in (event for event in events if isinstance(event, RoleDeleted)):
                 decided += self._members_left(realm, deleted.name)
+            if users := deleted_users(self.images[realm], events):
+                for name in self._names_in.get(realm, ()):
+                    ended = self.images[name].of(Roles).revoked_with(users)
+                    decided += [RealmEvent(name, event) for event in ended]
             for count, step in added_by(events, self.images[realm]).items():
                 added.update({(name, count): step for name in (realm, tenant_of(realm))})
         for (name, count), step in (+added).items():

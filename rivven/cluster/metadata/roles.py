@@ -7,7 +7,7 @@ right.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, ClassVar
 
 from msgspec import Struct
@@ -156,6 +156,14 @@ class Roles:
     def members_of(self, role: str) -> tuple[str, ...]:
         """Who has the role, in the order of granting."""
         return tuple(self._members.get(role, ()))
+
+    def revoked_with(self, users: Iterable[str]) -> Iterator[RoleRevoked]:
+        """The events that take all roles from users who are being deleted."""
+        principals = {f"User:{user}" for user in users}
+        for role, members in self._members.items() if principals else ():
+            gone = sorted(members.keys() & principals)
+            for start in range(0, len(gone), MEMBERS_PER_COMMAND_MAX):
+                yield RoleRevoked(role, tuple(gone[start : start + MEMBERS_PER_COMMAND_MAX]))
 
     def decide(self, command: Any, image: Image, now_ms: int) -> tuple[tuple[Any, ...], Any]:
         match command:

@@ -1,7 +1,7 @@
 """The two families that describe users: their credentials, and their settings (enabled, groups).
 
-A user exists while it has a credential. Its settings and tokens end with the last credential, so that a name
-that is used again inherits nothing. Roles are a family of their own.
+A user exists while it has a credential. Its settings, tokens and role memberships end with the last
+credential, so that a later user of that name does not inherit them. ACLs stay, as in Kafka.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.protocol.scram import (
@@ -290,8 +291,8 @@ def _verifier(document: dict[str, Any]) -> ScramVerifier:
 
 
 def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[Any, ...], Result]:
-    """See `AlterScram`. A deleted user's tokens are revoked in the same step, so that even after a crash a
-    later user of that name cannot inherit them."""
+    """See `AlterScram`. A deleted user's tokens and roles end in the same step, so that even after a crash
+    a later user of that name cannot inherit them."""
     changes: list[ScramDeletion | ScramUpsertion] = [*command.deletions, *command.upsertions]
     mentions = Counter((change.user, change.mechanism) for change in changes)
     results: Result = {}
@@ -320,22 +321,25 @@ def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[A
     for user, of_user in events.items():
         if results[user] is None:
             kept.extend(of_user)
-            if _is_last(image, user, of_user):
-                settings = image.of(UserSettingsFamily)
-                kept.extend([UserForgotten(user)] if settings.has_settings(user) else [])
-                kept.extend(image.of(Tokens).revoked_with(Principal("User", user), now_ms))
-    return tuple(kept), results
+    deleted = deleted_users(image, kept)
+    for user in deleted:
+        kept.extend([UserForgotten(user)] if image.of(UserSettingsFamily).has_settings(user) else [])
+        kept.extend(image.of(Tokens).revoked_with(Principal("User", user), now_ms))
+    return (*kept, *image.of(Roles).revoked_with(deleted)), results
 
 
-def _is_last(image: Image, user: str, changes: list[Any]) -> bool:
-    """Whether a user loses its last credential. Its settings go too, because the name may be reused."""
-    left = {verifier.mechanism for verifier in image.of(ScramCredentials).verifiers(user)}
-    for change in changes:
-        if isinstance(change, ScramUpserted):
-            left.add(change.verifier.mechanism)
-        elif isinstance(change, ScramDeleted):
-            left.discard(change.mechanism)
-    return not left
+def deleted_users(image: Image, events: Iterable[Any]) -> list[str]:
+    """The users who lose their last credential by these events, which are not applied yet."""
+    left: dict[str, set[ScramMechanism]] = {}
+    for event in events:
+        if isinstance(event, ScramUpserted | ScramDeleted):
+            stored = image.of(ScramCredentials).verifiers(event.user)
+            mechanisms = left.setdefault(event.user, {verifier.mechanism for verifier in stored})
+            if isinstance(event, ScramUpserted):
+                mechanisms.add(event.verifier.mechanism)
+            else:
+                mechanisms.discard(event.mechanism)
+    return [user for user, mechanisms in left.items() if not mechanisms]
 
 
 def store_scram(image: Image, command: StoreScram) -> tuple[Any, ...]:

@@ -20,6 +20,7 @@ from rivven.core.actions import (
     EVERY_NAMESPACE,
     POLICY_ACTIONS,
     RBAC_ACTIONS,
+    UNMASK,
     WordError,
     parse_member,
     parse_policy,
@@ -372,8 +373,8 @@ def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
 
 
 def _is_policy(action: str, resource: str) -> bool:
-    """Whether a question is in the words of a policy. The rights over rules also go with plain resources."""
-    if action in RBAC_ACTIONS:
+    """Whether a question is in the words of a policy. Some actions also go with plain resources."""
+    if action in RBAC_ACTIONS or action == UNMASK:
         return "/" in resource or resource.startswith("tenant:")
     return action in POLICY_ACTIONS
 

@@ -114,7 +114,7 @@ def _security(services: AdminServices) -> list[Route]:
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
         lambda own: tokens.routes(own.tokens),
         lambda own: roles.routes(own.roles, own.metadata),
-        lambda own: users.routes(own.metadata, own.authentication, entropy, iterations),
+        lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata),
         lambda own: marks.routes(own.metadata),
         *(partial(_of_kind, family) for family in DECLARED if family in NESTED),

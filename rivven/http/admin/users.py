@@ -7,20 +7,20 @@ file are shown, but can be changed only in that file.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
-from pydantic import BaseModel, Field, SecretStr
+from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
 from rivven.api.rules import Permission, Reach
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, StoreScram
-from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import FieldProblem, Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.user_rights import rights_of_name
 from rivven.identity.authenticator import Entropy
 from rivven.identity.passwords import (
     PASSWORD_LENGTH_MAX,
@@ -28,10 +28,13 @@ from rivven.identity.passwords import (
     generate_password,
     verifiers_of,
 )
-from rivven.identity.services import AuthenticationServices
 from rivven.identity.users import USER_NAME_LENGTH_MAX, User, check_user_name
 from rivven.protocol.scram import ScramVerifier, derive_verifier
 from rivven.types import Operation
+
+if TYPE_CHECKING:
+    from rivven.api.realms import Realm
+    from rivven.http.admin.services import AdminServices
 
 AUDITED = "user_change"
 
@@ -101,17 +104,30 @@ class PasswordSet(BaseModel):
     password: str | None = Field(
         repr=False, description="The random password, shown once; null for a given one."
     )
+    rights: list[str] = Field(default=[], description="The roles and ACLs that already apply to a new user.")
+
+
+class RightsQuery(BaseModel):
+    """Unknown parameters are refused."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    groups: list[Group] = Field(default=[], max_length=GROUPS_MAX, description="Groups that it would be in.")
+
+
+class UserRights(BaseModel):
+    """What applies to a name, whether or not there is such a user."""
+
+    rights: list[str] = Field(description="One line for each role and ACL.")
 
 
 class UserRoutes:
     """The handlers; `iterations` is what typed passwords get (``auth.scram.iterations``)."""
 
-    def __init__(
-        self, metadata: MetadataService, services: AuthenticationServices, entropy: Entropy, iterations: int
-    ) -> None:
-        self._metadata = metadata
-        self._users = services.users
-        self._passwords = services.passwords
+    def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
+        self._metadata, self._roles, self._chain = own.metadata, own.roles, own.chain
+        self._users = own.authentication.users
+        self._passwords = own.authentication.passwords
         self._entropy = entropy
         self._iterations = iterations
 
@@ -137,7 +153,17 @@ class UserRoutes:
         if self._users.find(name) is not None:
             raise Problem(409, "there is a user of this name", error=ErrorCode.DUPLICATE_RESOURCE.name)
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
-        return await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
+        made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
+        made.rights = self._rights(name, call.body.groups)
+        return made
+
+    async def rights(self, call: AdminRequest) -> UserRights:
+        user = self._users.find(call.path["name"])
+        groups = [*call.query.groups, *(user.groups if user else ())]
+        return UserRights(rights=self._rights(call.path["name"], groups))
+
+    def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
+        return rights_of_name(name, groups, self._metadata.image, self._roles, self._chain)
 
     async def set_password(self, call: AdminRequest) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""
@@ -168,7 +194,7 @@ class UserRoutes:
         return self._shown(self._found(name))
 
     async def delete(self, call: AdminRequest) -> None:
-        """Remove every credential and setting; its sessions end."""
+        """Remove every credential, setting and role; its sessions end."""
         user = self._own(call)
         deletions = tuple(ScramDeletion(user.name, mechanism.code) for mechanism, _ in user.mechanisms)
         results = await self._metadata.submit(AlterScram(deletions=deletions))
@@ -218,10 +244,8 @@ class UserRoutes:
         return lambda: verifiers_of(password, self._entropy, self._iterations)
 
 
-def routes(
-    metadata: MetadataService, services: AuthenticationServices, entropy: Entropy, iterations: int
-) -> list[Route]:
-    users = UserRoutes(metadata, services, entropy, iterations)
+def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> list[Route]:
+    users = UserRoutes(own, entropy, iterations)
     look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     return [
         Route(
@@ -249,6 +273,16 @@ def routes(
             facts=lambda call: {"change": "create", "groups": call.body.groups},
         ),
         Route("GET", "/v1/users/{name}", Reach.TENANT, look, users.show, "One user", UserInfo),
+        Route(
+            "GET",
+            "/v1/users/{name}/rights",
+            Reach.TENANT,
+            change,  # The answer spans all namespaces of a tenant.
+            users.rights,
+            "The roles and ACLs that apply to a name, also before the user exists",
+            UserRights,
+            query=RightsQuery,
+        ),
         *_of_one_user(users, change),
     ]
 
@@ -297,7 +331,7 @@ def _of_one_user(users: UserRoutes, change: Permission) -> list[Route]:
             Reach.TENANT,
             change,
             users.delete,
-            "Delete a user; its sessions end",
+            "Delete a user; its sessions, tokens and roles end",
             status=204,
         ),
     ]

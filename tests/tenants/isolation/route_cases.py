@@ -115,6 +115,7 @@ CASES = {
     "GET /v1/users": {},
     "POST /v1/users": {},
     "GET /v1/users/{name}": {},
+    "GET /v1/users/{name}/rights": {},
     "PATCH /v1/users/{name}": {},
     "PUT /v1/users/{name}/password": {},
     "POST /v1/users/{name}/password/compare": {},

@@ -1,7 +1,7 @@
 import { get, path, send } from "../api.js";
-import { badge, badges, heading, link, muted } from "../elements.js";
+import { badge, badges, h, heading, link, muted } from "../elements.js";
 import { lines } from "../format.js";
-import { ask, checkbox, confirm, field, showSecret } from "../forms.js";
+import { ask, checkbox, confirm, field, show, showSecret } from "../forms.js";
 import { list } from "../views.js";
 
 const passwordField = () =>
@@ -10,6 +10,7 @@ const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value:
 
 async function revealed(made) {
   if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
+  if (made?.rights.length) await show(`These rights already apply to ${made.user.name}`, h("ul", {}, made.rights.map((right) => h("li", {}, right))));
   return made;
 }
 
@@ -32,7 +33,7 @@ function replacePassword({ name }) {
   return ask(`New password for ${name}`, [muted("The user's sessions end."), passwordField()], "Replace", save).then(revealed);
 }
 
-const remove = ({ name }) => confirm(`Delete ${name}?`, "The user's sessions end.", "Delete", () => send("DELETE", path`/v1/users/${name}`));
+const remove = ({ name }) => confirm(`Delete ${name}?`, "The user's sessions, tokens and roles end. ACLs that name it stay.", "Delete", () => send("DELETE", path`/v1/users/${name}`));
 
 export default function users(page) {
   const actions = (user) => [
