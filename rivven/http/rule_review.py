@@ -18,7 +18,8 @@ from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.problems import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.console.kafka import stored_topic
+from rivven.http.console.kafka import Kafka, stored_topic
+from rivven.http.mask_review import MaskReview
 from rivven.log.workers import WorkerPool
 from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
@@ -35,8 +36,8 @@ PATTERN_SETS_MAX = 2_000
 class RuleReview:
     """Belongs to the event loop."""
 
-    def __init__(self, workers: WorkerPool) -> None:
-        self._workers = workers
+    def __init__(self, kafka: Kafka, workers: WorkerPool) -> None:
+        self._kafka, self._workers = kafka, workers
 
     async def compiled(self, documents: Sequence[Mapping[str, Any]]) -> tuple[DataRule, ...]:
         """The rules, if all of them can run. Raises the 422 problem, which says where the fault is."""
@@ -79,9 +80,9 @@ class RuleReview:
             raise RuleFault(list(sets.values())[unusable[0]], unusable[1])
 
     async def warnings(
-        self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
+        self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule], *, trial: bool = False
     ) -> list[str]:
-        """They name only topics that the caller may describe."""
+        """They name only topics that the caller may describe. A trial compares masks with its own topic."""
         found: list[str] = []
         async for mirrors in this_turn().slices(mirror_warnings(metadata, rules), 50):
             found += [
@@ -98,6 +99,8 @@ class RuleReview:
                     f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"
                     for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
                 )
+        if not trial:
+            found += await MaskReview(self._kafka, self._workers, call).warnings(rules)
         found += await self._broken_schemas(call, metadata, rules)
         return found[:WARNINGS_MAX]
 

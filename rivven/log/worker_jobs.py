@@ -36,6 +36,7 @@ JOBS = {
     "first_unusable": "rivven.rules.review",
     "masks_against_schemas": "rivven.rules.review",
     "newest_records": "rivven.rules.review",
+    "unmatched_in_topic": "rivven.rules.unmatched",
     "apply_rules": "rivven.api.data_rules.jobs",
     "schema_shape": "rivven.api.data_rules.jobs",
     "parse_schema": "rivven.schemas.jobs",

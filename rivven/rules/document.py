@@ -72,9 +72,10 @@ def unused_mask_patterns(config: MaskField) -> list[str]:
     """Keys of `mask_patterns` that name nothing selected. They select nothing, which is easy to overlook."""
     if config.tags or config.except_ is not None:
         return []  # Only a schema or a record can tell what these select.
-    named = {part for field in config.fields for part in (field, field.rpartition("/")[2])}
+    named = {part for field in config.fields for part in (field, re.split("[/.]", field)[-1])}
+    named.update(field.rpartition("/")[2] for field in config.fields)
     named.update(pattern.name for pattern in config.patterns)
-    return [key for key in config.mask_patterns if named.isdisjoint((key, *key.split("/")))]
+    return [key for key in config.mask_patterns if named.isdisjoint((key, *re.split("[/.]", key)))]
 
 
 def _rule(document: Mapping[str, Any]) -> DataRule:

@@ -106,9 +106,9 @@ class Spot:
         self.covers = covers
         self.steps = steps
         self._selection = selection
-        self._pointed = {name for step in steps for name in step.next}
+        self.pointed = {name for step in steps for name in step.next}
         self._bits: i64 = selection.name_bits
-        for name in self._pointed:
+        for name in self.pointed:
             self._bits |= _name_bit(name, 0, len(name))
         self._members: dict[bytes, Spot] = {}
         self._other: Spot | None = None
@@ -125,7 +125,7 @@ class Spot:
             known = self._members.get(name)
             if known is not None:
                 return known
-            if name in self._pointed or name in self._selection.by_name:
+            if name in self.pointed or name in self._selection.by_name:
                 self._selection.keep_step()
                 known = self._members[name] = self._selection.below(self, [name], (), False)
                 return known

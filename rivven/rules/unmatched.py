@@ -1,0 +1,142 @@
+"""The worker's job that finds the fields and tags of masks which match nothing in one topic. Pure.
+
+It runs the engine's own selection and walkers, so it cannot disagree with what readers get.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from difflib import SequenceMatcher
+from typing import Any, Final
+
+from msgspec import msgpack
+
+from rivven.errors import InvalidRequest
+from rivven.rules.catalog import MessageIndexes
+from rivven.rules.comparison import Comparison, Miss, Verdict
+from rivven.rules.field_paths import PATHS_MAX, Path, SchemaGraph, paths_in_json
+from rivven.rules.formats import walker_of
+from rivven.rules.masks import Growth
+from rivven.rules.rule import MaskField
+from rivven.rules.selection import Selection, dotted_names
+from rivven.rules.versions import VersionedMask, selection_of
+from rivven.rules.walker import NotUnderstood
+from rivven.schemas.schema import JSON, PROTOBUF, InvalidSchema, MissingExtra, SchemaSource
+from rivven.schemas.shape import Shape
+from rivven.schemas.shaping import shape_with_metadata
+
+SECONDS_MAX: Final = 5.0
+"""The processor time of one job."""
+
+_HINTS_MAX: Final = 20
+_CLOSE: Final = 0.85
+_PLAIN_JSON: Final = Shape(JSON, ("{}", ()))
+
+
+def unmatched_in_topic(comparison: bytes) -> bytes:
+    """Takes a `Comparison`, and returns a `Verdict` for each of its masks. Raises InvalidRequest."""
+    given = msgpack.decode(comparison, type=Comparison)
+    try:
+        topic = _TopicFields(given)
+        return msgpack.encode([topic.verdict(config, ids) for config, ids in given.masks])
+    except (InvalidSchema, MissingExtra) as error:
+        raise InvalidRequest(f"a schema cannot be used: {error}") from None
+    except NotUnderstood as error:
+        raise InvalidRequest(error.problem) from None
+
+
+class _TopicFields:
+    def __init__(self, given: Comparison) -> None:
+        self._given, self._deadline = given, time.thread_time() + SECONDS_MAX
+        self._shapes: dict[int, Shape] = {}
+        for schema_id, (source, metadata) in given.schemas.items():
+            self._keep_time()
+            self._shapes[schema_id] = shape_with_metadata(SchemaSource(*source), metadata)
+        self._graphs = {schema_id: SchemaGraph(shape) for schema_id, shape in self._shapes.items()}
+        self._sampled: set[Path] = set()
+        for schema_id, payload in given.samples:
+            if self._shapes.get(schema_id, _PLAIN_JSON).type == JSON and len(self._sampled) < PATHS_MAX:
+                self._sampled |= paths_in_json(payload)
+
+    def _keep_time(self) -> None:
+        if time.thread_time() > self._deadline:
+            raise InvalidRequest("its schemas and rules take too long to compare")
+
+    def verdict(self, config: MaskField, ids: tuple[int, ...]) -> Verdict:
+        versions = [self._shapes[each] for each in ids]
+        # A field takes the first of its tags only, so each tag is also tried alone.
+        configs = [config, *(MaskField(tags=(tag,)) for tag in config.tags[1:])]
+        configs += [MaskField(tags=config.tags[:1])] if config.tags[1:] else []
+        selections = [self._selection(each, versions) for each in configs]
+        paths = set(self._sampled)
+        for selection in selections:
+            paths.update(self._visit(selection, ids))
+        reached = {(excepts, entry) for each in selections for _, excepts, entry in each.reached}
+        entries = [("tag", tag) for tag in config.tags] + [("field", field) for field in config.fields]
+        entries += [("except", field) for field in config.except_ or ()]
+        misses = [
+            Miss(*each) for each in dict.fromkeys(entries) if (each[0] == "except", each[1]) not in reached
+        ]
+        shapes = [*versions, *(self._shapes[each] for each in self._given.referenced)]
+        tags = {tag for shape in shapes for *_, given in (*shape.tagged, *shape.tag_paths) for tag in given}
+        for miss in misses[:_HINTS_MAX]:
+            self._keep_time()
+            miss.nearest, miss.likeness = _nearest(
+                miss.entry, tags if miss.kind == "tag" else _spelled(miss, paths)
+            )
+            miss.close = miss.likeness >= _CLOSE and (miss.kind, miss.nearest) not in entries
+        selects = (
+            any(not excepts for excepts, _ in reached) or config.except_ is not None or bool(config.patterns)
+        )
+        return Verdict(misses, selects, bool(selections[0].overruled))
+
+    def _selection(self, config: MaskField, versions: list[Shape]) -> Selection:
+        others, referenced = (
+            [self._shapes[i] for i in ids] for ids in (self._given.others, self._given.referenced)
+        )
+        return selection_of([VersionedMask("", config, versions)], others, referenced, b"sample", Growth())
+
+    def _visit(self, selection: Selection, ids: tuple[int, ...]) -> list[Path]:
+        paths: list[Path] = []
+        for schema_id in (*ids, *self._given.others):
+            self._keep_time()
+            paths += self._graphs[schema_id].visit(selection.root)
+        walkers = {}
+        for schema_id, payload in self._given.samples:
+            self._keep_time()
+            shape, indexes = self._shapes.get(schema_id, _PLAIN_JSON), MessageIndexes()
+            with suppress(NotUnderstood):
+                if schema_id not in walkers:
+                    walkers[schema_id] = walker_of(shape, selection.root, True)
+                path = indexes.read(payload, 0, len(payload)) if shape.type == PROTOBUF else ()
+                walkers[schema_id].walk(payload, indexes.end, len(payload), path, None)
+        return paths
+
+
+def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:
+    """The fields in the notation of the entry. `except` takes no dotted paths, so it gets pointers."""
+    names = dotted_names(miss.entry)
+    if miss.entry.startswith("/") or (names and miss.kind == "except"):
+        return {"".join("/" + name.replace("~", "~0").replace("/", "~1") for name in path) for path in paths}
+    named = ([name for name in path if name != "*"] for path in paths)
+    if names[:1] == ["$"]:
+        return {".".join(["$", *path]) for path in named}
+    return {".".join(path[-max(len(names), 1) :]) for path in named if path}
+
+
+def _nearest(entry: str, candidates: Iterable[str]) -> tuple[str, float]:
+    """The most similar candidate, whatever its case and separators, and how similar it is."""
+    matcher: Any = SequenceMatcher(None, "", _letters(entry), autojunk=False)
+    nearest, best = "", -1.0
+    for candidate in sorted(candidates):
+        matcher.set_seq1(_letters(candidate))
+        if matcher.quick_ratio() > best and (ratio := matcher.ratio()) > best:
+            nearest, best = candidate, ratio
+    return nearest[:200], best
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[\W_]", "", name[-100:]).casefold()

@@ -1,0 +1,143 @@
+"""A mask selects what its author meant, or the author is told."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from rivven.types import Operation, ResourceType
+from tests.conformance.client import Client, fresh
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.registry import RegistryHttp, record, user_with
+from tests.shipped.tenants import admin_of, make_tenant
+from tests.unit.rules.harness import prefixed
+
+pytestmark = pytest.mark.slow
+
+CARD = b"4111111111111234"
+AVRO_CARD = bytes([2 * len(CARD)]) + CARD
+PROTO_CARD = b"\x0a\x10" + CARD
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("mask-review")) as started:
+        yield started
+
+
+@pytest.fixture
+def kafka(broker):
+    with Client(broker.connection()) as client:
+        yield client
+
+
+@pytest.fixture
+def registry(broker):
+    with RegistryHttp(broker) as http:
+        yield http
+
+
+def mask(*topics, **config):
+    return {"name": "m", "topics": list(topics), "type": "MaskField", "config": config}
+
+
+def warnings(broker, rule, account=None):
+    with admin_of(broker, account) as admin:
+        return [each.removeprefix("rule m: ") for each in admin.apply_data_rules([rule])["warnings"]]
+
+
+def masked_values(broker, topic):
+    with Client(broker.connection(account=user_with(broker, {f"topic:{topic}": ["consume"]}))) as client:
+        return client.values(topic)
+
+
+def proto(name, field, more=""):
+    return f'syntax = "proto3"; package shop; {more} message {name} {{ {field} = 1; }}'
+
+
+@pytest.mark.parametrize("subject", ["{topic}-value", "shop.{name}", "{topic}-shop.{name}"])
+def test_a_renamed_field_stays_masked_under_every_strategy(broker, kafka, registry, subject):
+    topic, name = kafka.create_topic(), fresh("M").replace("-", "")
+    subject = subject.format(topic=topic, name=name)
+    assert warnings(broker, mask(topic, fields=["card"])) == []
+    for field in ("pan", "card", "number"):  # The first record is older than the name that the rule has.
+        schema_id = registry.register(subject, proto(name, f"string {field}"), schemaType="PROTOBUF")
+        kafka.produced(topic, prefixed(schema_id, b"\0" + PROTO_CARD))
+    assert [value[5:] for value in masked_values(broker, topic)] == [b"\0\x0a\x04****"] * 3
+    assert warnings(broker, mask(topic, fields=["card"])) == []
+    [warning] = warnings(broker, mask(topic, fields=["crad"]))
+    assert warning.startswith("the field crad selects nothing") and warning.endswith(
+        "the nearest name is card"
+    )
+
+
+def test_an_alias_counts_after_a_later_version_has_dropped_it(broker, kafka, registry):
+    topic, pan = kafka.create_topic(), {"name": "pan", "type": "string"}
+    for field in ("card", pan | {"aliases": ["card"]}, pan):
+        schema_id = registry.register("shop.Aliased", record(field, name="Aliased"))
+    kafka.produced(topic, prefixed(schema_id, AVRO_CARD))
+    assert warnings(broker, mask(topic, fields=["card"])) == []
+    assert masked_values(broker, topic) == [prefixed(schema_id, b"\x08****")]
+
+
+@pytest.mark.parametrize("config", [{"fields": ["card"]}, {"tags": ["PII"]}])
+def test_other_versions_of_a_referenced_schema_count(broker, kafka, registry, config):
+    topic, subject = kafka.create_topic(), fresh("card")
+    tags = {"tags": {"shop.Card.card": ["PII"]}}
+    registry.register(subject, proto("Card", "string card"), schemaType="PROTOBUF", metadata=tags)
+    registry.register(subject, proto("Card", "string pan"), schemaType="PROTOBUF", metadata={"tags": {}})
+    schema_id = registry.register(
+        f"{topic}-value",
+        proto("Order", "Card paid", 'import "card.proto";'),
+        schemaType="PROTOBUF",
+        references=[{"name": "card.proto", "subject": subject, "version": 2}],
+    )
+    kafka.produced(topic, prefixed(schema_id, b"\0\x0a\x12" + PROTO_CARD))
+    assert warnings(broker, mask(topic, **config)) == []
+    assert masked_values(broker, topic) == [prefixed(schema_id, b"\0\x0a\x06\x0a\x04****")]
+
+
+def test_a_rule_for_several_topics_is_reported_where_it_probably_fails(broker, kafka):
+    prefix = fresh()
+    for suffix, name in (("a", "card_no"), ("b", "cardNo"), ("c", "id")):
+        kafka.produced(kafka.create_topic(prefix + suffix, 3), json.dumps({name: 1}).encode(), partition=2)
+    said = "the field {} selects nothing in 1 sampled record of " + prefix + "{}; the nearest name is {}"
+    assert warnings(broker, mask(f"{prefix}*", fields=["card_no", "cardNo"])) == []
+    assert warnings(broker, mask(f"{prefix}*", fields=["card_no"])) == [said.format("card_no", "b", "cardNo")]
+    assert warnings(broker, mask(f"{prefix}*", fields=["ids"])) == [
+        said.format("ids", "c, nor in 2 other topics", "id")
+    ]
+    assert warnings(broker, mask(prefix + "a", prefix + "c", fields=["card_no"])) == [
+        said.format("card_no", "c", "id")
+    ]
+    [warning] = warnings(broker, mask(prefix + "a", tags=["PII"]))
+    assert warning.startswith(f"the tag PII selects nothing in {prefix}a; no schema")
+
+
+def test_the_caller_learns_no_name_that_it_may_not_read(broker, kafka, registry):
+    plain, framed, account = kafka.create_topic(), kafka.create_topic(), kafka.create_user()
+    kafka.produced(plain, b'{"secret_name": 1}')
+    kafka.produced(framed, prefixed(registry.register("shop.Secret", record("secret_name")), AVRO_CARD))
+    kafka.allow(account.user, Operation.ALTER, ResourceType.CLUSTER, "kafka-cluster")
+    assert warnings(broker, mask("*", fields=["secret"]), account) == []
+    kafka.allow(account.user, Operation.DESCRIBE, ResourceType.TOPIC, plain)
+    kafka.allow(account.user, Operation.READ, ResourceType.TOPIC, framed)
+    assert warnings(broker, mask(plain, framed, fields=["secret"]), account) == [
+        f"its fields were not compared with {plain}: it has no schema, and you may not read its records",
+        f"its fields were not compared with {framed}: you may not describe all of its schemas",
+    ]
+
+
+def test_a_namespace_is_compared_with_its_own_topics(broker, kafka, registry):
+    """It comes last, because the first tenant changes the broker for good."""
+    acme = make_tenant(broker, "acme")
+    registry.register("orders-value", record("card"))
+    kafka.produced(kafka.create_topic("orders"), b'{"card": 1}')
+    with Client(acme.connection()) as theirs:
+        theirs.produced(theirs.create_topic("orders"), b'{"cart": 1}')
+    for topic in ("orders", "*"):
+        assert warnings(broker, mask(topic, fields=["card"]), acme.account()) == [
+            "the field card selects nothing in 1 sampled record of orders; the nearest name is cart"
+        ]
+    assert warnings(broker, mask("orders", fields=["card"])) == []
