@@ -27,15 +27,12 @@ FROM ${BASE} AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
     $(test -x /usr/bin/python3 && echo libpython3-dev)
 WORKDIR /source
-COPY requirements/aws.lock requirements/build.lock requirements/compiler.lock requirements/registry.lock requirements/uvloop.lock requirements/
+COPY requirements/all.lock requirements/build.lock requirements/compiler.lock requirements/
 COPY pyproject.toml README.md LICENSE ./
+# all.lock has every extra, because nobody can install one into a running container.
 RUN python3 -m venv /opt/rivven \
     && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/build.lock \
-    && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/registry.lock \
-    && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/aws.lock \
-    # Not every platform has a wheel of uvloop; elsewhere the broker runs on asyncio.
-    && (/opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps --only-binary=:all: \
-        -r requirements/uvloop.lock || true)
+    && /opt/rivven/bin/python -m pip install --no-cache-dir --require-hashes --no-deps -r requirements/all.lock
 COPY tools/native.py tools/compile_rules.py tools/
 COPY config/production.yaml config/
 COPY deploy/rivven.service deploy/

@@ -24,6 +24,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
@@ -33,15 +34,11 @@ REQUIRED = {
     "dev": ["requirements/build.lock", "requirements/dev.lock"],
     "docs": ["requirements/docs.lock"],
 }
-# Lock files that install where there is a wheel for this Python and platform, and what happens elsewhere.
+# Lock files whose packages install only where they have a wheel for this Python and platform.
 OPTIONAL = {
-    "run": ["requirements/uvloop.lock", "requirements/registry.lock"],
-    "dev": ["requirements/uvloop.lock", "requirements/oracle.lock", "requirements/fuzz.lock"],
+    "run": ["requirements/run.lock"],
+    "dev": ["requirements/oracle.lock", "requirements/fuzz.lock"],
     "docs": [],
-}
-WITHOUT = {
-    "requirements/uvloop.lock": "the broker runs on asyncio",
-    "requirements/registry.lock": "the broker cannot parse schemas",
 }
 # Each set includes the ones after it: a development environment can run the broker.
 INCLUDES = {
@@ -209,14 +206,35 @@ class Environment(object):
             if self._install_lock(name):
                 fail("installing %s failed; the lines above say why" % name)
         for name in OPTIONAL[target]:
-            if self._install_lock(name, "--only-binary=:all:", said=subprocess.DEVNULL):
-                without = WITHOUT.get(name, "what needs it skips with a reason")
-                print("rivven: %s has no wheels for this Python; %s" % (name, without), flush=True)
+            for package in self.install_wheels(name):
+                print(
+                    "rivven: found no wheel of %s for this Python; going on without it" % package, flush=True
+                )
         if "run" not in INCLUDES[target]:
             return
         self.remove_former()
         if self._pip("--quiet", "install", "--no-deps", "--no-build-isolation", "--editable", "."):
             fail("installing the project into %s failed; the lines above say why" % self.directory)
+
+    def install_wheels(self, name):
+        """Install the packages of a lock that have a wheel here. Returns the names of the others."""
+
+        def fails(lock):
+            return self._install_lock(lock, "--only-binary=:all:", said=subprocess.DEVNULL)
+
+        if not fails(name):
+            return []
+        # pip installs all of a file or nothing, and one missing wheel must not cost the other extras.
+        with open(os.path.join(ROOT, name)) as stream:
+            entries = re.split(r"(?m)^(?=\w)", stream.read())
+        missing = []
+        for entry in filter(re.compile(r"\w").match, entries):
+            with tempfile.NamedTemporaryFile("w", suffix=".lock") as single:
+                single.write(entry)
+                single.flush()
+                if fails(single.name):
+                    missing.append(entry.partition("==")[0])
+        return missing
 
     def engine_wheel(self):
         """The path of the engine's wheel, or None without cargo. It is built once for all environments."""

@@ -10,13 +10,12 @@ compile() { # OUTPUT ARGUMENTS...
 }
 compile requirements.lock pyproject.toml
 compile requirements/build.lock --group build -c requirements.lock
-compile requirements/registry.lock pyproject.toml --extra registry -c requirements.lock
-compile requirements/dev.lock pyproject.toml --extra registry --group dev -c requirements/registry.lock -c requirements/build.lock
+compile requirements/all.lock pyproject.toml --extra all -c requirements.lock
+compile requirements/run.lock pyproject.toml --extra cedar --extra oidc --extra registry --extra vault -c requirements/all.lock
+compile requirements/dev.lock pyproject.toml --extra all --group dev -c requirements/all.lock -c requirements/build.lock
 compile requirements/compiler.lock --group compiler -c requirements/dev.lock
 compile requirements/engine.lock --group engine
 compile requirements/docs.lock --group docs --only-binary :all:
-compile requirements/aws.lock --group aws -c requirements/dev.lock
-compile requirements/uvloop.lock --group uvloop -c requirements/dev.lock
 compile requirements/oracle.lock --group oracle -c requirements/dev.lock
 compile requirements/fuzz.lock --group fuzz -c requirements/dev.lock
 compile tests/ecosystem/tools/quix/requirements.lock tests/ecosystem/tools/quix/requirements.in

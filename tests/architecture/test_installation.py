@@ -37,7 +37,7 @@ def test_the_distribution_has_a_name_of_its_own() -> None:
 
 
 def test_hints_name_what_the_extras_install() -> None:
-    assert PACKAGES == EXTRAS
+    assert PACKAGES == {extra: names for extra, names in EXTRAS.items() if extra != "all"}
 
 
 def test_nothing_names_the_project_as_an_index_would() -> None:

@@ -75,6 +75,7 @@ def test_every_dependency_has_its_reason() -> None:
     """docs/adr/0001-dependencies.md names each one, and no other."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     groups = [project["project"]["dependencies"], *project["dependency-groups"].values()]
+    groups += project["project"]["optional-dependencies"].values()
     wanted = {re.split(r"[<>=;~ \[]", line)[0].lower() for group in groups for line in group}
     text = (ROOT / "docs/adr/0001-dependencies.md").read_text().lower()
     rows = [line for line in text.splitlines() if line.startswith("| ") and "---" not in line]
@@ -141,6 +142,17 @@ def test_without_a_new_cargo_tests_go_on_and_a_cluster_does_not(
     assert "apt-get install cargo-web" in one_line(capsys)
 
 
+def test_a_package_without_a_wheel_costs_make_run_no_other_package(workshop: Workshop) -> None:
+    pip = f"""for word; do case $word in *.lock) lock=$word;; esac; done
+        ! grep -q ^cedarpy== $lock && cat $lock >> {workshop.root}/installed"""
+    workshop.program("one/bin/python", pip)
+    made = workshop.environment.Environment(str(workshop.root / "one"))
+    assert made.install_wheels("requirements/run.lock") == ["cedarpy"]
+    installed = (workshop.root / "installed").read_text()
+    assert {"hvac", "pyjwt", "httpx", "fastavro"} <= set(re.findall(r"(?m)^(\S+)==.*\n +--hash=", installed))
+    assert all("--only-binary=:all:" in call for call in (workshop.root / "calls").read_text().splitlines())
+
+
 def test_the_crates_come_from_crates_io_and_nothing_asks_for_the_engine_by_name() -> None:
     crates = tomllib.loads((ROOT / "native/Cargo.lock").read_text())["package"]
     sources = {crate["source"] for crate in crates if crate["name"] != "rivven-raft" and crate["checksum"]}
@@ -163,8 +175,7 @@ def small_project(directory: Path) -> Path:
     shutil.copy(ROOT / "requirements/build.lock", directory / "requirements")
     [click] = re.findall(r"(?m)^click==.*\n(?:    --hash=.*\n)+", (ROOT / "requirements.lock").read_text())
     (directory / "requirements.lock").write_text(click.rstrip("\\\n") + "\n")
-    shutil.copy(directory / "requirements.lock", directory / "requirements/registry.lock")
-    (directory / "requirements/uvloop.lock").write_text("uvloop==0.0 --hash=sha256:" + 64 * "0" + "\n")
+    (directory / "requirements/run.lock").write_text("cedarpy==0.0 --hash=sha256:" + 64 * "0" + "\n")
     return directory
 
 
@@ -202,7 +213,7 @@ def test_interrupted_copied_and_moved_it_is_made_right(tmp_path: Path) -> None:
         assert said == "rivven: interrupted while installing; the same command takes it up again\n"
 
     out, said = prepare(first).communicate()
-    assert "requirements/uvloop.lock has no wheels for this Python; the broker runs on asyncio" in out
+    assert "found no wheel of cedarpy for this Python" in out
     assert said == ""
     assert runs_its_own_code(first)
 
