@@ -23,6 +23,7 @@ from rivven_client.formats import Format
 from rivven_client.profile import Profile
 from rivven_client.registry import RegistryApi, context_of, in_context, schema_body
 from rivven_client.schema_ids import SchemaId, id_header, mark_of, split_id
+from rivven_keys.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 Value = TypeVar("Value")
 Document = str | Mapping[str, Any] | Sequence[Any]
@@ -270,14 +271,12 @@ class _OfTopic(Generic[Value]):
 
 
 def library(module: str, extra: str) -> Any:
-    """Import what a format needs. Raises WrongArgument that names the extra."""
+    """Import what a format needs. Raises WrongArgument with the line that installs the extra."""
     try:
-        return import_module(module)
-    except ImportError:
-        reason = (
-            f"{module} is missing: install the extra `{extra}` of the client, or `registry` of the broker"
-        )
-        raise WrongArgument(reason) from None
+        with importing(extra, CLIENT_PACKAGES):
+            return import_module(module)
+    except MissingExtra as error:
+        raise WrongArgument(str(error)) from None
 
 
 def misfit(reason: str) -> WrongArgument:

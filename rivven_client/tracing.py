@@ -12,6 +12,7 @@ from typing import Any
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.records import Record
 from rivven_client.sending import Headers
+from rivven_keys.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 
 class ClientTracing:
@@ -19,12 +20,10 @@ class ClientTracing:
 
     def __init__(self) -> None:
         try:
-            from opentelemetry import propagate, trace
-        except ImportError:
-            raise Refused(
-                "tracing needs the package opentelemetry-api: pip install opentelemetry-api",
-                FailureKind.SETTINGS,
-            ) from None
+            with importing("tracing", CLIENT_PACKAGES):
+                from opentelemetry import propagate, trace
+        except MissingExtra as error:
+            raise Refused(f"tracing: {error}", FailureKind.SETTINGS) from None
         self._trace, self._propagate = trace, propagate
         self._tracer = trace.get_tracer("rivven_client")
 

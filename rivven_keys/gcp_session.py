@@ -13,16 +13,19 @@ import re
 import threading
 from typing import Any, Final
 
-import google.auth
-import requests
-from google.auth import exceptions
-from google.auth.transport.requests import Request
-from google.oauth2 import service_account
-
-from rivven_keys.https import https_session, network_problem
+from rivven_keys.extras import importing
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import GcpKmsSettings, check_secure_url
+
+with importing("gcp"):
+    import google.auth
+    import requests
+    from google.auth import exceptions
+    from google.auth.transport.requests import Request
+    from google.oauth2 import service_account
+
+    from rivven_keys.https import https_session, network_problem
 
 ENDPOINT: Final = "https://cloudkms.googleapis.com"
 SCOPES: Final = ("https://www.googleapis.com/auth/cloudkms",)

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven_keys import key_file
 from rivven_keys.clock import SystemClock
+from rivven_keys.extras import CLIENT_PACKAGES, importing
 from rivven_keys.files import KeyFileSystem, PrivateFiles
 from rivven_keys.key_file import KeyFileRefused, disk_failures
 from rivven_keys.keyring import (
@@ -259,7 +260,8 @@ class KeyringFile:
     def _derived(self, costs: PassphraseCosts) -> bytes:
         """The key of a passphrase, kept as long as salt and costs are the same."""
         if costs != self._costs:
-            from argon2.low_level import Type, hash_secret_raw
+            with importing("passphrases", CLIENT_PACKAGES):
+                from argon2.low_level import Type, hash_secret_raw
 
             assert self._passphrase is not None
             try:

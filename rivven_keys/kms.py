@@ -15,16 +15,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from botocore import xform_name
-from botocore.exceptions import (
-    BotoCoreError,
-    ClientError,
-    NoCredentialsError,
-    NoRegionError,
-    ParamValidationError,
-)
-
 from rivven_keys.clock import Clock, SystemClock
+from rivven_keys.extras import importing
 from rivven_keys.kms_session import ARN, client_config, open_session, region_of
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
@@ -42,6 +34,16 @@ from rivven_keys.provider import (
 )
 from rivven_keys.settings import KmsSettings
 from rivven_keys.settling import SETTLE_SECONDS, Settling
+
+with importing("aws"):
+    from botocore import xform_name
+    from botocore.exceptions import (
+        BotoCoreError,
+        ClientError,
+        NoCredentialsError,
+        NoRegionError,
+        ParamValidationError,
+    )
 
 REGIONS_MAX: Final = 16
 """Most cached clients. A key store's keys are in one region, or in two during a migration."""

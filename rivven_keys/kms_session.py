@@ -8,18 +8,20 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-import boto3
-import botocore.session
-from botocore.config import Config as ClientConfig
-from botocore.credentials import (
-    AssumeRoleCredentialFetcher,
-    CredentialProvider,
-    CredentialResolver,
-    DeferredRefreshableCredentials,
-)
-
+from rivven_keys.extras import importing
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.settings import KmsSettings
+
+with importing("aws"):
+    import boto3
+    import botocore.session
+    from botocore.config import Config as ClientConfig
+    from botocore.credentials import (
+        AssumeRoleCredentialFetcher,
+        CredentialProvider,
+        CredentialResolver,
+        DeferredRefreshableCredentials,
+    )
 
 ATTEMPTS: Final = 2
 """Attempts per call. The caller retries too, with longer pauses."""

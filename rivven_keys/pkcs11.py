@@ -17,10 +17,8 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeVar
 
-from pkcs11 import Attribute, GCMParams, KeyType, Mechanism, MechanismFlag, ObjectClass
-from pkcs11.exceptions import PKCS11Error
-
 from rivven_keys.clock import Clock, SystemClock
+from rivven_keys.extras import importing
 from rivven_keys.keyring import NONCE_BYTES, TAG_BYTES, is_key_name
 from rivven_keys.pkcs11_session import TOKENS, NothingVisible
 from rivven_keys.provider import (
@@ -37,6 +35,10 @@ from rivven_keys.provider import (
 )
 from rivven_keys.settings import Pkcs11Settings
 from rivven_keys.settling import Settling
+
+with importing("pkcs11"):
+    from pkcs11 import Attribute, GCMParams, KeyType, Mechanism, MechanismFlag, ObjectClass
+    from pkcs11.exceptions import PKCS11Error
 
 _ID: Final = re.compile(r"(?P<label>[A-Za-z0-9._-]{1,128}):v(?P<number>[1-9][0-9]{0,8})-[0-9a-f]{8}")
 _ROTATED: Final = re.compile(rb"rivven-v(?P<number>[1-9][0-9]{0,8})-(?P<ms>[0-9]{1,15})-[0-9a-f]{8}")

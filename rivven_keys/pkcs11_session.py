@@ -16,12 +16,14 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-import pkcs11
-from pkcs11 import TokenFlag, exceptions
-from pkcs11.exceptions import PKCS11Error
-
+from rivven_keys.extras import importing
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from rivven_keys.settings import Pkcs11Settings
+
+with importing("pkcs11"):
+    import pkcs11
+    from pkcs11 import TokenFlag, exceptions
+    from pkcs11.exceptions import PKCS11Error
 
 FORK_WAIT_SECONDS: Final = 5.0
 """How long a fork waits for the call that is under way, so that the child inherits no half-done call."""

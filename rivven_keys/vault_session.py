@@ -13,15 +13,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import hvac
-import requests
-from hvac import exceptions
-
 from rivven_keys.clock import Clock, SystemClock
-from rivven_keys.https import https_session, network_problem
+from rivven_keys.extras import importing
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import VaultSettings
+
+with importing("vault"):
+    import hvac
+    import requests
+    from hvac import exceptions
+
+    from rivven_keys.https import https_session, network_problem
 
 ATTEMPTS: Final = 2
 """Attempts of an idempotent request, because a kept connection may have been closed.

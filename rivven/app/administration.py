@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, cached_property, partial
@@ -29,6 +30,7 @@ from rivven.rights.networks import AllowedNetworks
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain
+from rivven_keys.extras import has_registry_extra, how_to_install
 
 if TYPE_CHECKING:
     from rivven.backup.inspection import RemoteInspection
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
     from rivven.http.admin.hygiene import AsgiApplication
     from rivven.http.registry.backend import RegistryBackend
     from rivven.http.wasm_modules import WasmService
+
+_log = logging.getLogger("rivven.http")
 
 
 class Administration:
@@ -55,7 +59,7 @@ class Administration:
         self._registry_server: AdminServer | None = None
         self._backends: list[RegistryBackend] = []
         self.registry_address = ""
-        """The real address of ``schema_registry.bind``, if there is one."""
+        """The real address of ``schema_registry.bind``, if there is one and schemas can be parsed."""
         self.address = ""
         """The real address once it is bound; empty without an Admin API."""
         s.on_stop(Stage.CONNECTIONS, self._close)
@@ -68,6 +72,13 @@ class Administration:
             self._services.admin_url = self.url
         if (bind := self._config.schema_registry.bind) is not None:
             self._registry_server, self.registry_address = _bound("schema_registry", bind)
+            if not has_registry_extra():
+                # The port still serves stored schemas, so the start goes on, but does not announce it.
+                self.registry_address = ""
+                _log.warning(
+                    "schema_registry.bind: no schema can be registered without the extra `registry`: %s",
+                    how_to_install("registry"),
+                )
 
     @property
     def url(self) -> str:

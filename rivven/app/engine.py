@@ -6,7 +6,6 @@ import json
 import os
 import platform
 import shlex
-import shutil
 import sys
 from importlib.util import find_spec
 from pathlib import Path
@@ -15,6 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 from rivven import __version__
 from rivven.core.failures import ExitCode, StartFailed
+from rivven_keys.extras import installer
 
 _PACKAGE = Path(__file__).parents[1]
 _CARRIED_SOURCE = "engine-source.zip"
@@ -28,7 +28,7 @@ def require_engine() -> None:
         needs = "" if source.endswith(".whl") else "with Rust 1.85 or newer and a C compiler, "
         raise StartFailed(
             "cluster: needs the package rivven-raft, which is not installed",
-            f"{needs}run: {shlex.join([*_installer(), source])}",
+            f"{needs}run: {shlex.join([*installer(), source])}",
             ExitCode.CONFIG,
         )
 
@@ -62,12 +62,3 @@ def _origin() -> dict[str, Any]:
     found = next(iter(distributions(name="rivven-broker")), None)
     origin: dict[str, Any] = json.loads((found and found.read_text("direct_url.json")) or "{}")
     return origin
-
-
-def _installer() -> list[str]:
-    """The environments of uv and pipx have no pip of their own."""
-    if find_spec("pip") is not None:
-        return [sys.executable, "-m", "pip", "install"]
-    if shutil.which("uv"):
-        return ["uv", "pip", "install", "--python", sys.executable]
-    return ["pip3", "--python", sys.executable, "install"]

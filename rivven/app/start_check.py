@@ -66,6 +66,10 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
     yield partial(Tracing, config)
     yield partial(build_sink, config.client_metrics, metrics)
     yield partial(_key_provider, config)
+    if config.storage.remote is not None:
+        from rivven.remote.s3 import require_boto3  # only a broker with a bucket needs it
+
+        yield require_boto3
     if config.auth.users_file is not None:
         yield partial(_users, config.auth.users_file, metrics)
     yield partial(_issuers, config, metrics)

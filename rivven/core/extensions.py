@@ -8,34 +8,13 @@ from __future__ import annotations
 
 import difflib
 import importlib
-import shlex
-import sys
 from collections.abc import Mapping
 from importlib.metadata import entry_points
-from typing import Any, Final
+from typing import Any
 
-PACKAGES: Final = {
-    "aws": ("boto3",),
-    "cedar": ("cedarpy",),
-    "gcp": ("google-auth", "requests"),
-    "oidc": ("PyJWT", "httpx"),
-    "pkcs11": ("python-pkcs11",),
-    "postgres": ("psycopg2-binary",),
-    "registry": ("avro", "fastavro", "googleapis-common-protos", "grpcio-tools", "jsonschema-rs", "protobuf"),
-    "tracing": ("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"),
-    "uvloop": ("uvloop",),
-    "vault": ("hvac", "requests"),
-    "wasm": ("wasmtime",),
-}
-"""What each extra of the distribution installs."""
+from rivven_keys.extras import PACKAGES, MissingExtra, how_to_install
 
-
-def how_to_install(extra: str) -> str:
-    """The command that installs the packages of an extra into the running Python.
-
-    It names the packages themselves, because an index may hold something else under this project's name.
-    """
-    return f"{shlex.quote(sys.executable)} -m pip install {' '.join(PACKAGES[extra])}"
+__all__ = ["PACKAGES", "Extensions", "UnknownExtension", "how_to_install"]
 
 
 class UnknownExtension(Exception):
@@ -69,6 +48,8 @@ class Extensions:
             found: Any = importlib.import_module(module_name)
             for part in attribute.split("."):
                 found = getattr(found, part)
+        except MissingExtra as error:
+            raise UnknownExtension(f"{self._group} {name!r}: {error}") from error
         except ImportError as error:
             extra = self._extras.get(name)
             hint = how_to_install(extra) if extra else f"{target} cannot be imported"

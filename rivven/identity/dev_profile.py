@@ -16,6 +16,7 @@ from pathlib import Path
 
 from rivven.core.private_files import read_private, write_private
 from rivven.identity.bootstrap import FirstAdmin
+from rivven_keys.extras import has_registry_extra, how_to_install
 
 DEV_DIRECTORY = "dev"
 CLIENT_FILE = "client.properties"
@@ -126,11 +127,15 @@ def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
 
 def console_lines(directory: Path, url: str, user: str) -> list[str]:
     """Where the console and the schema registry are, and how to log in."""
+    if has_registry_extra():
+        registry = f"Schema registry: {url.removesuffix('/console')}/registry (the same login and authority)."
+    else:
+        registry = f"Schemas need the extra `registry`: {how_to_install('registry')}"
     return [
         "",
         f"Console: {url} (log in as {user}, with sasl.password of {_shown(directory / CLIENT_FILE)}).",
         f"A browser warns about its certificate, which is signed by {_shown(directory / AUTHORITY_FILE)}.",
-        f"Schema registry: {url.removesuffix('/console')}/registry (the same login and authority).",
+        registry,
     ]
 
 

@@ -3,6 +3,7 @@ needs one."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -23,6 +24,9 @@ from rivven.identity.oidc_fetch import KeySource
 from rivven.identity.oidc_service import key_source, missing_modules, trusted_issuer
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding
+from rivven_keys.extras import how_to_install
+
+_log = logging.getLogger("rivven.oidc")
 
 
 def settings_of(issuer: IdpIssuer) -> OidcIssuerConfig:
@@ -34,7 +38,7 @@ def check_issuer(issuer: IdpIssuer, networks: Sequence[str], insecure: bool) -> 
     """Raises RivvenError if the keys could never be fetched. No name is resolved, because the answer would
     tell the tenant which hosts the operator has."""
     if missing_modules():
-        reason = "identity providers need the extra oidc, which the operator has not installed"
+        reason = f"identity providers need the extra oidc; the operator installs it: {how_to_install('oidc')}"
         raise RivvenError(reason, ErrorCode.SECURITY_DISABLED)
     url = settings_of(issuer).document_url
     if problem := url_problem(url, insecure):
@@ -64,6 +68,8 @@ class TenantIssuers:
         """Take over the issuers as they are stored now."""
         stored = self._metadata.image.of(IdpIssuers).by_name.values()
         settings = [(settings_of(issuer), issuer.ca_pem) for issuer in stored]
+        if settings and missing_modules():
+            _log.warning("a tenant's identity providers need the extra oidc: %s", how_to_install("oidc"))
         self._sources = [key_source(each, self._insecure, ca_pem) for each, ca_pem in settings]
         self._issuers.replace([trusted_issuer(each) for each, _ in settings])
         self.bindings = tuple(

@@ -1,6 +1,6 @@
 """Finds the key provider that the configuration names: built-in ones first, then entry points.
 
-At start-up only. A provider whose package is not installed stops the start with the name of the extra.
+At start-up only. A provider whose package is not installed stops the start with the line that installs it.
 """
 
 from __future__ import annotations
@@ -21,9 +21,8 @@ PROVIDERS: Final = Extensions(
         "vault": "rivven.keys.vault:open_vault",
         "pkcs11": "rivven.keys.pkcs11:open_pkcs11",
     },
-    {"kms": "aws", "vault": "vault", "pkcs11": "pkcs11"},
 )
-_GOOGLE: Final = Extensions(ENTRY_POINTS, {"kms": "rivven.keys.gcp_kms:open_gcp_kms"}, {"kms": "gcp"})
+_GOOGLE: Final = Extensions(ENTRY_POINTS, {"kms": "rivven.keys.gcp_kms:open_gcp_kms"})
 
 
 def load_factory(config: EncryptionConfig, providers: Extensions = PROVIDERS) -> Any:

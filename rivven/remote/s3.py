@@ -45,12 +45,17 @@ SLOWEST_BYTES_PER_SECOND: Final = 128 << 10
 _ENVIRONMENT: Final = ("AWS_", "HOME", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_", "REQUESTS_CA_")
 
 
+def require_boto3() -> None:
+    """Raises StartFailed. Only the worker processes import the package."""
+    if importlib.util.find_spec("boto3") is None:
+        raise StartFailed("storage.remote needs boto3", how_to_install("aws"), ExitCode.CONFIG)
+
+
 class S3Bucket:
     """Belongs to the event loop on which it is made. Raises StartFailed if it could never work."""
 
     def __init__(self, config: RemoteConfig) -> None:
-        if importlib.util.find_spec("boto3") is None:
-            raise StartFailed("storage.remote needs boto3", how_to_install("aws"), ExitCode.CONFIG)
+        require_boto3()
         if config.ca_path is not None and not config.ca_path.is_file():
             reason = f"storage.remote.ca_path: {config.ca_path}: there is no such file"
             raise StartFailed(reason, "name a file of authorities in PEM", ExitCode.CONFIG)

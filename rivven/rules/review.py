@@ -12,6 +12,7 @@ from rivven.records.search import STEP_BYTES, committed_batches
 from rivven.rules.patterns import Matcher
 from rivven.rules.rule import DataRule, MaskField, TextPattern
 from rivven.schemas.schema import SchemaSource
+from rivven_keys.extras import importing
 
 SAMPLE_HEADERS_MAX = 1_000
 """A record with more is left out of a trial, because its headers would be handled on the loop."""
@@ -29,7 +30,8 @@ def first_unusable(sets: bytes) -> tuple[int, str] | None:
 
 def masks_against_schemas(source: tuple[Any, ...], rules: bytes) -> list[tuple[str, str]]:
     """The name of each mask rule whose masks break this JSON Schema, with the place."""
-    from rivven.rules.check_json import mask_warnings  # It needs the extra `registry`.
+    with importing("registry"):
+        from rivven.rules.check_json import mask_warnings
 
     return [
         (rule.name, warning)

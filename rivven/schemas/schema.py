@@ -5,8 +5,9 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any, Final, NamedTuple, Protocol, cast
 
-from rivven.core.extensions import PACKAGES
 from rivven.schemas.shape import Shape
+from rivven_keys.extras import MissingExtra as MissingExtra
+from rivven_keys.extras import importing
 
 AVRO: Final = "AVRO"
 PROTOBUF: Final = "PROTOBUF"
@@ -55,10 +56,6 @@ class InvalidValue(ValueError):
     """A payload or a value does not fit its schema. The message names the field, never the value."""
 
 
-class MissingExtra(Exception):
-    """The libraries that parse schemas are not installed."""
-
-
 class SchemaFormat(Protocol):
     """The functions of the module `format` of each type. Each raises InvalidSchema for a bad schema."""
 
@@ -93,9 +90,5 @@ def format_of(schema_type: str) -> SchemaFormat:
     """The functions for a type of schema. It imports libraries, so a broker leaves it to its workers."""
     if schema_type not in SCHEMA_TYPES:
         raise InvalidSchema(f"the type of a schema is one of {', '.join(SCHEMA_TYPES)}")
-    try:
+    with importing("registry"):
         return cast(SchemaFormat, import_module(_MODULES[schema_type]))
-    except ImportError as error:
-        raise MissingExtra(
-            f"{error.name} is missing; schemas need the extra `registry`: {', '.join(PACKAGES['registry'])}"
-        ) from None

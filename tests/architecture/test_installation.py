@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 
-from rivven.core.extensions import PACKAGES
+from rivven_keys.extras import PACKAGES
 from tests.architecture.source import ROOT
 from tests.architecture.test_repository import text_of, tracked
 
@@ -37,7 +37,7 @@ def test_the_distribution_has_a_name_of_its_own() -> None:
 
 
 def test_hints_name_what_the_extras_install() -> None:
-    assert PACKAGES == {extra: names for extra, names in EXTRAS.items() if extra != "all"}
+    assert {extra: names for extra, names in EXTRAS.items() if extra != "all"} == PACKAGES
 
 
 def test_nothing_names_the_project_as_an_index_would() -> None:

@@ -11,16 +11,39 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.architecture.source import ROOT
 from tests.deployment.pods import stop
 from tests.deployment.programs import required, run
 from tests.deployment.sites import Site
+from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.openbao import OpenBao, openbao_program
+from tests.shipped.pki import make_pki
 from tools.environment import Environment
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800)]
 
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+POLICY = '@id("alice") permit (principal == User::"idp-alice", action == Action::"Write", resource is Topic);'
+# Produces one record with the JWT on standard input, and prints the error's name or "stored".
+PRODUCE = """
+import sys, time
+from confluent_kafka import Producer
+
+token = input()
+producer = Producer({
+    "bootstrap.servers": sys.argv[1], "security.protocol": "SASL_SSL", "sasl.mechanism": "OAUTHBEARER",
+    "ssl.ca.location": "/etc/rivven-tls/ca.crt", "oauth_cb": lambda _: (token, time.time() + 300),
+})
+producer.produce("orders", b"sealed by Vault", on_delivery=lambda e, _: print(e.name() if e else "stored"))
+producer.flush(90)
+"""
+# The modules that import the libraries of the other extras.
+OPTIONAL = (
+    "uvloop, avro, fastavro, grpc_tools, jsonschema_rs, rivven.telemetry.spans, rivven_connect.guest, "
+    "rivven_connect.postgres.source, rivven_keys.gcp_kms, rivven_keys.kms, rivven_keys.pkcs11"
+)
 
 
 @pytest.fixture
@@ -73,9 +96,40 @@ def test_the_image_founds_a_cluster_read_only_as_user_1000(buildah, tmp_path, en
         assert pod.execute("rivven consume orders --from-beginning --count 1") == "one\n"
         run(*pod.inside(["python", "-c", "import rivven.records.native"]))
         compiled = "from rivven.rules.engine import COMPILED; assert COMPILED"
-        run(
-            *pod.inside(
-                ["python", "-c", f"import avro, boto3, fastavro, grpc_tools, jsonschema_rs; {compiled}"]
-            )
-        )
+        run(*pod.inside(["python", "-c", f"import {OPTIONAL}; {compiled}"]))
         stop(pod)
+    check_cedar_vault_and_oidc(tmp_path / "single", image)
+
+
+def check_cedar_vault_and_oidc(directory, image):
+    """A JWT logs in, only a Cedar policy lets it write, and the record is sealed with a key in OpenBao."""
+    directory.mkdir()
+    program, reason = openbao_program()
+    with (
+        OpenBao(program or pytest.skip(reason), directory) as vault,
+        ScriptedIssuer(make_pki(directory / "idp")) as issuer,
+        Site(directory, "base", image) as site,
+    ):
+        site.apply()
+        [files] = [data for data in site.data.values() if "rivven.yaml" in data]
+        config = yaml.safe_load(files["rivven.yaml"])
+        config["listeners"][0]["sasl"] = ["SCRAM-SHA-512", "OAUTHBEARER"]
+        config["auth"]["oidc"] = {"issuers": [issuer.settings(prefix="idp-", ca_path="/etc/rivven/idp.crt")]}
+        config["authorization"] |= {"authorizers": ["cedar"], "cedar": {"policy_dir": "/etc/rivven"}}
+        login = {"method": "token", "token": "file:/etc/rivven-users/vault-token"}
+        section = {"address": vault.url, "key": "rivven", "auth": login}
+        config["storage"] = {"encryption": {"enabled": True, "key_source": "vault", "vault": section}}
+        files |= {"rivven.yaml": yaml.safe_dump(config), "idp.crt": issuer.pki.ca.read_text()}
+        files["orders.cedar"] = POLICY
+        site.data["rivven-users"]["vault-token"] = vault.token()
+        site.roll_out()
+        pod = site.logged_in("rivven-0")
+        pod.execute("rivven topic create orders")
+        produce = pod.inside(["python", "-c", PRODUCE, pod.localised("rivven:9092")])
+        assert run(*produce, input=issuer.token("alice")) == "stored\n"
+        assert run(*produce, input=issuer.token("bob")) == "TOPIC_AUTHORIZATION_FAILED\n"
+        assert pod.execute("rivven consume orders --from-beginning --exit-at-end") == "sealed by Vault\n"
+        assert "rivven:v1" in pod.execute("rivven keys list")
+        stop(pod)
+    stored = [file.read_bytes() for file in pod.volume.rglob("*") if file.is_file()]
+    assert stored and not any(b"sealed by Vault" in content for content in stored)

@@ -8,6 +8,8 @@ from typing import Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from rivven_keys.extras import importing
+
 DESCRIPTOR_FILE: Final = "google/protobuf/descriptor.proto"
 META_FILE: Final = "confluent/meta.proto"
 
@@ -54,5 +56,6 @@ CONFLUENT_FILES: Final = {
 def google_file(name: str) -> FileDescriptorProto:
     """The descriptor of one of GOOGLE_FILES, as Google's libraries hold it."""
     assert name in GOOGLE_FILES
-    module = import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")
+    with importing("registry"):
+        module = import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")
     return FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)

@@ -23,7 +23,7 @@ def answer_after(preparation):
 
 def test_without_the_extra_the_answer_names_it():
     answer = answer_after("import sys; sys.modules['avro'] = sys.modules['fastavro'] = None")
-    assert answer.startswith("50101") and "extra `registry`: avro, fastavro" in answer
+    assert answer.startswith("50101") and "-m pip install avro fastavro" in answer
 
 
 @pytest.mark.slow

@@ -1,0 +1,91 @@
+"""The optional packages of the broker and the client, and the command that installs them."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+PACKAGES: Final = {
+    "aws": ("boto3",),
+    "cedar": ("cedarpy",),
+    "gcp": ("google-auth", "requests"),
+    "oidc": ("PyJWT", "httpx"),
+    "pkcs11": ("python-pkcs11",),
+    "postgres": ("psycopg2-binary",),
+    "registry": ("avro", "fastavro", "googleapis-common-protos", "grpcio-tools", "jsonschema-rs", "protobuf"),
+    "tracing": ("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"),
+    "uvloop": ("uvloop",),
+    "vault": ("hvac", "requests"),
+    "wasm": ("wasmtime",),
+}
+"""What each extra of rivven-broker installs."""
+
+CLIENT_PACKAGES: Final = {
+    "avro": ("fastavro",),
+    "json-schema": ("jsonschema-rs",),
+    "passphrases": ("argon2-cffi",),
+    "protobuf": ("protobuf",),
+    "tracing": ("opentelemetry-api",),
+} | {extra: PACKAGES[extra] for extra in ("aws", "gcp", "pkcs11", "vault")}
+"""What each extra of rivven-client installs."""
+
+_REGISTRY_MODULES: Final = (
+    "avro",
+    "fastavro",
+    "google.protobuf",
+    "google.type",
+    "grpc_tools",
+    "jsonschema_rs",
+)
+
+
+class MissingExtra(ModuleNotFoundError):
+    """An optional package cannot be imported. The message ends with the command that installs it."""
+
+
+def installer() -> list[str]:
+    """The command that installs into the running Python. The environments of uv and pipx have no pip."""
+    if find_spec("pip") is not None:
+        return [sys.executable, "-m", "pip", "install"]
+    if shutil.which("uv"):
+        return ["uv", "pip", "install", "--python", sys.executable]
+    return ["pip3", "--python", sys.executable, "install"]
+
+
+def how_to_install(extra: str, packages: Mapping[str, tuple[str, ...]] = PACKAGES) -> str:
+    """The command that installs the packages of an extra into the running Python.
+
+    It names the packages themselves, because an index may hold something else under this project's name.
+    """
+    return shlex.join([*installer(), *packages[extra]])
+
+
+@contextmanager
+def importing(extra: str, packages: Mapping[str, tuple[str, ...]] = PACKAGES) -> Iterator[None]:
+    """Around the imports of an extra's packages. Raises MissingExtra."""
+    try:
+        yield
+    except MissingExtra:
+        raise
+    except ImportError as error:
+        reason = f"{error}; install the extra `{extra}`: {how_to_install(extra, packages)}"
+        raise MissingExtra(reason, name=error.name) from None
+
+
+def has_registry_extra() -> bool:
+    """Whether schemas can be parsed. It imports nothing, because only worker processes need the libraries."""
+    return all(map(_is_installed, _REGISTRY_MODULES))
+
+
+def _is_installed(module: str) -> bool:
+    # find_spec would import the parent of a dotted name.
+    parent, _, child = module.partition(".")
+    if (spec := find_spec(parent)) is None:
+        return False
+    return not child or any(Path(folder, child).is_dir() for folder in spec.submodule_search_locations or ())
