@@ -146,8 +146,8 @@ class Spot:
         return self._selection.lone()
 
 
-def _next(spot: Spot, names: list[bytes]) -> list[_Step]:
-    return [step.next[name] for step in spot.steps for name in names if name in step.next]
+def _next(steps: list[_Step], names: list[bytes]) -> list[_Step]:
+    return [step.next[name] for step in steps for name in names if name in step.next]
 
 
 def _other(by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own: list[bytes]) -> list[bytes]:
@@ -203,6 +203,8 @@ class Selection:
         for index, selector in enumerate(selectors):
             self._add_selector(index, selector)
         self.name_bits: i64 = 0
+        for name in self._dotted.next:  # `Spot.member` looks only at the names that are listed.
+            self.by_name.setdefault(name, [])
         for name in self.by_name:
             self.name_bits |= _name_bit(name, 0, len(name))
         covers = [
@@ -210,7 +212,7 @@ class Selection:
             for selector in selectors
         ]
         self.root = self._spot(
-            tuple(covers), frozenset([self._pointers, self._dotted, self._dotted_from_root])
+            tuple(covers), frozenset([self._pointers, self._dotted_from_root])
         )
 
     def _add_selector(self, index: int, selector: Selector) -> None:
@@ -265,15 +267,16 @@ class Selection:
         effects += [_weak(each) for each in self._selecting(distant)]
         effects += self._selecting(others)
         effects += [effect for name in names for effect in self.by_name.get(name, [])]
-        steps = _next(spot, [b"*", *names])
-        steps += [self._without_exceptions(step, False) for step in _next(spot, others)]
-        steps += [self._without_exceptions(step, True) for step in _next(spot, distant)]
+        above = [*spot.steps, self._dotted]  # A dotted path may begin anywhere.
+        steps = _next(above, [b"*", *names])
+        steps += [self._without_exceptions(step, False) for step in _next(above, others)]
+        steps += [self._without_exceptions(step, True) for step in _next(above, distant)]
         if item:
             # Items are not told apart, so an index selects all of them, and excepts none.
             indexed = [below for step in spot.steps for name, below in step.next.items() if name.isdigit()]
             steps += [self._without_exceptions(step, False) for step in indexed]
         effects += sorted([effect for step in steps for effect in step.effects], key=_order)
-        steps += [step for step in spot.steps if step.dotted] if item else [self._dotted]
+        steps += [step for step in spot.steps if item and step.dotted]
         covers = list(spot.covers)
         for effect in effects:
             covers[effect.selector] = _covered(covers[effect.selector], effect)

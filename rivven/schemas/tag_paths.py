@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+_CHARACTERS_MAX = 1_000
 _TOKEN = re.compile(r"\*\*+|.", re.DOTALL)
 
 
@@ -18,6 +19,8 @@ class TagPath:
     """
 
     def __init__(self, path: str) -> None:
+        if len(path) > _CHARACTERS_MAX:  # Its end matches all that the whole path would.
+            path = "**" + path[-_CHARACTERS_MAX:]
         tokens = _TOKEN.findall(path)
         self._anywhere = not path.startswith(("*", "?"))
         self._suffix = re.split(r"[*?]", path)[-1]

@@ -12,6 +12,7 @@ from rivven.schemas.tag_paths import TagPath
 
 ANY_NAME: Final = "*"
 _POINTERS_MAX: Final = 10_000
+_MATCHING_STEPS_MAX: Final = 10_000_000
 _FOR_CONTENTS: Final = frozenset(
     ("items", "prefixItems", "additionalItems", "unevaluatedItems", "contains")
 ) | {"patternProperties", "additionalProperties", "unevaluatedProperties"}
@@ -84,6 +85,7 @@ def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]
     found: dict[str, set[str]] = {}
     declared = {(path, exact) for path, exact, _ in places(documents) if path and path[-1] != ANY_NAME}
     names = {each: ".".join(["$", *(step for step in each[0] if step != ANY_NAME)]) for each in declared}
+    steps_left, characters = _MATCHING_STEPS_MAX, sum(map(len, names.values()))
     for text, given in tags.items():
         # A value may have fields that its schema does not declare, so the path itself selects if it can.
         dotted = text.removeprefix("**.")
@@ -91,7 +93,10 @@ def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]
         plain = all(step == ANY_NAME or not {"*", "?"} & set(step) for step in dotted.split("."))
         fields = [dotted] if plain and dotted else []
         wanted, last = TagPath(text), TagPath(text.rpartition(".")[2])
-        for (path, exact), name in names.items():
+        steps_left -= characters if "*" in text or "?" in text else len(names)
+        if steps_left < 0 and not plain:  # Nobody can say which fields are meant, so the tag covers all.
+            fields.append("/*")
+        for (path, exact), name in names.items() if steps_left >= 0 else ():
             if wanted.matches(name) if exact else not plain and last.matches(path[-1]):
                 fields.append(pointer(path) if exact else path[-1])
         for field in fields:

@@ -152,3 +152,9 @@ def test_an_old_name_neither_exempts_nor_weakens_the_mask_of_the_new_one():
 @pytest.mark.parametrize("siblings", [(1, 2, 3), tuple(range(RELATIVES_MAX + 1))])
 def test_a_record_is_withheld_if_the_versions_of_its_subject_cannot_be_read(siblings):
     assert renamed(MaskField(fields=("card",)), (siblings, ())) is None
+
+
+def test_a_tag_path_that_takes_too_long_to_match_covers_the_whole_value(monkeypatch):
+    monkeypatch.setattr("rivven.schemas.json.tags._MATCHING_STEPS_MAX", 1)
+    rules = Rules(MaskField(tags=("PII",)), shapes={1: shape("JSON", ORDER["JSON"], **{"$.c*.p*": ["PII"]})})
+    assert clear_parts(rules, "JSON") == set()
