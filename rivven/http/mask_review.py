@@ -25,7 +25,7 @@ from rivven.http.rule_sample import RecordSample
 from rivven.log.workers import WorkerPool
 from rivven.records.record import Record
 from rivven.rules.catalog import id_size, named_schema
-from rivven.rules.comparison import Comparison, Miss, Verdict
+from rivven.rules.comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
 
@@ -57,7 +57,7 @@ class _Result(NamedTuple):
     topic: str
     basis: str
     """What the mask was compared with. It is empty for a topic without schemas and records."""
-    verdict: Verdict
+    verdict: MaskVerdict
 
 
 class MaskReview:
@@ -180,7 +180,7 @@ class MaskReview:
         )
         return [
             _Result(topic, *each)
-            for each in zip(bases, msgpack.decode(answer, type=list[Verdict]), strict=True)
+            for each in zip(bases, msgpack.decode(answer, type=list[MaskVerdict]), strict=True)
         ]
 
     async def _add_schemas(self, comparison: Comparison, plan: TopicPlan, others: set[int]) -> None:

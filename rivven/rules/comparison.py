@@ -33,7 +33,7 @@ class Miss(Struct):
     """Whether `nearest` is probably what the entry means, and the mask does not list it."""
 
 
-class Verdict(Struct):
+class MaskVerdict(Struct):
     misses: list[Miss]
     selects: bool
     """Whether any part of the mask can select something."""

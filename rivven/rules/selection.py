@@ -211,9 +211,7 @@ class Selection:
             _Cover(False, selector.config.except_ is not None, PLAIN_MASK, False, PLAIN_MASK)
             for selector in selectors
         ]
-        self.root = self._spot(
-            tuple(covers), frozenset([self._pointers, self._dotted_from_root])
-        )
+        self.root = self._spot(tuple(covers), frozenset([self._pointers, self._dotted_from_root]))
 
     def _add_selector(self, index: int, selector: Selector) -> None:
         config = selector.config

@@ -16,7 +16,7 @@ from msgspec import msgpack
 
 from rivven.errors import InvalidRequest
 from rivven.rules.catalog import MessageIndexes
-from rivven.rules.comparison import Comparison, Miss, Verdict
+from rivven.rules.comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.field_paths import PATHS_MAX, Path, SchemaGraph, paths_in_json
 from rivven.rules.formats import walker_of
 from rivven.rules.masks import Growth
@@ -37,7 +37,7 @@ _PLAIN_JSON: Final = Shape(JSON, ("{}", ()))
 
 
 def unmatched_in_topic(comparison: bytes) -> bytes:
-    """Takes a `Comparison`, and returns a `Verdict` for each of its masks. Raises InvalidRequest."""
+    """Takes a `Comparison`, and returns a `MaskVerdict` for each of its masks. Raises InvalidRequest."""
     given = msgpack.decode(comparison, type=Comparison)
     try:
         topic = _TopicFields(given)
@@ -65,7 +65,7 @@ class _TopicFields:
         if time.thread_time() > self._deadline:
             raise InvalidRequest("its schemas and rules take too long to compare")
 
-    def verdict(self, config: MaskField, ids: tuple[int, ...]) -> Verdict:
+    def verdict(self, config: MaskField, ids: tuple[int, ...]) -> MaskVerdict:
         versions = [self._shapes[each] for each in ids]
         # A field takes the first of its tags only, so each tag is also tried alone.
         configs = [config, *(MaskField(tags=(tag,)) for tag in config.tags[1:])]
@@ -91,7 +91,7 @@ class _TopicFields:
         selects = (
             any(not excepts for excepts, _ in reached) or config.except_ is not None or bool(config.patterns)
         )
-        return Verdict(misses, selects, bool(selections[0].overruled))
+        return MaskVerdict(misses, selects, bool(selections[0].overruled))
 
     def _selection(self, config: MaskField, versions: list[Shape]) -> Selection:
         others, referenced = (

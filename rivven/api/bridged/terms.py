@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from base64 import urlsafe_b64encode
+from collections.abc import Iterable
 from typing import Final
 from uuid import UUID
 
@@ -59,11 +60,19 @@ def terms_of(
     named = [f"{name}-key", f"{name}-value"]
     named += [subject for rule in rules for subject in getattr(rule.config, "subjects", ())]
     versions: dict[SubjectVersion, StoredSchema] = {}
-    for version in (each for subject in named for each in registry.versions(in_context("", subject))):
-        schema = registry.schema_of(version)
-        for _, needed in registry.needs(schema.context, schema.references):
-            versions.setdefault(needed, registry.schema_of(needed))
-        versions.setdefault(version, schema)
+
+    def add(subjects: Iterable[str]) -> None:
+        for version in (each for subject in subjects for each in registry.versions(subject)):
+            schema = registry.schema_of(version)
+            for _, needed in registry.needs(schema.context, schema.references):
+                versions.setdefault(needed, registry.schema_of(needed))
+            versions.setdefault(version, schema)
+
+    own = [in_context("", subject) for subject in named]
+    add(own)
+    if any(isinstance(rule.config, MaskField) and (rule.config.fields or rule.config.tags) for rule in rules):
+        # Masks take names and tags from all versions of a referenced subject, and must do so at the target.
+        add(sorted({version.subject for version in versions}.difference(own)))
     terms = TopicTerms(
         tuple(replace(rule, topics=(name,)) for rule in rules), tuple(versions.items()), (), regions
     )

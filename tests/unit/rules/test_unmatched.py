@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec import msgpack
 
-from rivven.rules.comparison import Comparison, Verdict
+from rivven.rules.comparison import Comparison, MaskVerdict
 from rivven.rules.document import unused_mask_patterns
 from rivven.rules.rule import MaskField
 from rivven.rules.unmatched import unmatched_in_topic
@@ -39,7 +39,7 @@ SCHEMAS = {
 def verdict(config, kind=None, samples=(), metadata=""):
     schemas = {1: ((kind, SCHEMAS[kind], ()), metadata)} if kind else {}
     comparison = Comparison([(config, tuple(schemas))], schemas, samples=list(samples))
-    [found] = msgpack.decode(unmatched_in_topic(msgpack.encode(comparison)), type=list[Verdict])
+    [found] = msgpack.decode(unmatched_in_topic(msgpack.encode(comparison)), type=list[MaskVerdict])
     return found
 
 

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.bridges import CreateBridge
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.inheritances import Inherited
 from rivven.cluster.metadata.realms import CreateTenant, InRealm, Tenant
-from rivven.cluster.metadata.subject_records import CopySchemas, StoredSchema, SubjectVersion
+from rivven.cluster.metadata.subject_records import CopySchemas, SchemaReference, StoredSchema, SubjectVersion
 from rivven.cluster.metadata.subjects import Subjects
 from rivven.errors import RivvenError
 from rivven.rules.rule import DataRule, MaskField
@@ -62,6 +62,16 @@ def test_a_registry_takes_no_copy_that_it_would_not_register(machine, lie):
 def test_a_chain_passes_on_the_ids_that_a_masked_topic_reserves(machine):
     run(machine, CopySchemas(((VERSION, SCHEMA),), ((9, "e" * 64),)))
     assert terms_of("orders", (CARDS,), machine.image.of(Subjects), ()).other_ids == ((9, "e" * 64),)
+
+
+def test_a_mask_takes_all_versions_of_a_referenced_subject_along(machine):
+    for number in (1, 2):
+        card = replace(SCHEMA, id=number, guid=UUID(int=number), digest=str(number) * 64)
+        run(machine, CopySchemas(((SubjectVersion("card", number, number), card),)))
+    run(machine, CopySchemas(((VERSION, replace(SCHEMA, references=(SchemaReference("c", "card", 2),))),)))
+    for rules, ids in (((CARDS,), [2, 7, 1]), ((), [2, 7])):
+        terms = terms_of("orders", rules, machine.image.of(Subjects), ())
+        assert [schema.id for _, schema in terms.versions] == ids
 
 
 def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine):
