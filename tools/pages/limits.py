@@ -575,6 +575,27 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             NOT_UNDERSTOOD,
         ),
         L("unknown schema ids that one batch has looked up", "rules.catalog:STRANGE_IDS_MAX", NOT_UNDERSTOOD),
+        L(
+            "versions of a schema's other subjects that a mask follows",
+            "rules.rule:RELATIVES_MAX",
+            NOT_UNDERSTOOD,
+        ),
+        L(
+            "a path in `metadata.tags`",
+            "schemas.tag_paths:_CHARACTERS_MAX",
+            "only its end must match",
+            "characters",
+        ),
+        L(
+            "steps to match the `metadata.tags` of a JSON Schema",
+            "schemas.json.tags:_MATCHING_STEPS_MAX",
+            "further paths with wildcards inside tag the whole value",
+        ),
+        L(
+            "topics that one change compares with its masks",
+            "http.mask_review:TOPICS_MAX",
+            "a warning says so",
+        ),
         L("a host that `{domain}` shows", "rules.masks:_HOST_BYTES_MAX", "it shows nothing", "bytes"),
         L("a mask's pattern", "rules.rule:MASK_PATTERN_BYTES_MAX", "422", "bytes"),
         L("patterns that cover one topic", "rules.rule:RULE_PATTERNS_MAX", "422"),

@@ -41,6 +41,8 @@ REFUSES_NOBODY = {
     "schemas.avro.compatibility:_PATH_LENGTH_MAX": "how much of a field's path a message has",
     "rules.walk_avro:*POINTER*": "the same",
     "rules.check_json:*": "how far a look for warnings goes",
+    "rules.field_paths:*": "the same",
+    "rules.unmatched:*": "the same",
     "app.*": "files and work of the broker's own",
     "core.file_places*": "what is believed of the system's own files",
     "core.watched_files*": "what is believed of a directory that is watched",
