@@ -41,6 +41,10 @@ authorization:
 #     # A new key-encryption key every three months.
 #     key_rotation_days: 90
 
+data_governance:
+  # A change of the rules that lifts a mask is refused unless it names the mask: rivven rules apply --lift NAME
+  protect_masks: true
+
 limits:
   max_connections: 10000
   max_connections_per_ip: 1000

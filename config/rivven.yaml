@@ -241,6 +241,8 @@ tenants:
 
 # Rules on data.
 data_governance:
+  # Refuse a change of the rules that lifts a mask without naming it.
+  protect_masks: false
   # Detection of personal data.
   pii_detection:
     # Look into every record that a client writes at this node.

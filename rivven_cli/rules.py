@@ -5,7 +5,8 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +15,16 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import done, output_option, show_one, show_rows, warn
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    yes_option,
+)
 from rivven_cli.rules_scan import scan
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
@@ -73,31 +83,116 @@ def _summary(change: Mapping[str, Any]) -> str:
     return "; ".join(f"{word} {', '.join(change[word])}" for word in _WORDS if change[word])
 
 
-def _changed(session: CliSession, output: str, answer: Mapping[str, Any]) -> None:
-    for warning in answer["warnings"]:
+_file_option = click.option(
+    "-f", "--file", type=click.File("rb"), required=True, help="A YAML file, or - for stdin."
+)
+_revision_option = click.option(
+    "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is in force."
+)
+_lift_option = click.option(
+    "--lift", multiple=True, metavar="RULE", help="This mask is meant to be lifted, or * for all; repeatable."
+)
+
+_Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
+"""Makes a change, given the revision that must be in force, the masks to lift, and whether to dry-run."""
+
+
+def _change(
+    session: CliSession,
+    output: str,
+    send: _Send,
+    *,
+    revision: int | None = None,
+    lift: Sequence[str] = (),
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    from rivven_client.data_rules import lacks_member, lifting_text
+
+    try:
+        if not (dry_run or yes or "*" in lift) and sys.stdin.isatty():
+            revision, lift = _ask_before_lifting(send, revision, lift)
+        answer = send(revision, lift, dry_run)
+    except ClientFailed as failure:
+        if "no such page" not in failure.reason and not lacks_member(failure, "dry_run"):
+            raise
+        lacking = "no rules on data" if "no such page" in failure.reason else "no dry run for rules"
+        reason = f"the node at {session.admin.url} runs an older version, which has {lacking}"
+        raise CommandFailed(
+            reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND
+        ) from None
+    for warning in [*(lifting_text(each, dry_run) for each in answer["lifted"]), *answer["warnings"]]:
         warn(warning)
-    message = f"revision {answer['revision']} is in force: {_summary(answer) or 'no rule has changed'}"
+    if dry_run:
+        message = f"revision {answer['revision']} stays in force; dry run: {_summary(answer) or 'no change'}"
+    else:
+        message = f"revision {answer['revision']} is in force: {_summary(answer) or 'no rule has changed'}"
     done(output, message, session.with_unheard(output, answer))
 
 
+def _ask_before_lifting(
+    send: _Send, revision: int | None, lift: Sequence[str]
+) -> tuple[int | None, Sequence[str]]:
+    """The revision that the user has seen compared, and the masks that the user agrees to lift."""
+    from rivven_client.data_rules import lacks_member, lifting_text
+
+    try:
+        preview = send(revision, ["*"], True)
+    except ClientFailed as failure:
+        if not lacks_member(failure, "dry_run"):
+            raise
+        confirm("This node runs an older version, and cannot tell whether a mask is lifted. Go on?", False)
+        return revision, lift
+    if unasked := [each for each in preview["lifted"] if each["rule"] not in lift]:
+        for each in unasked:
+            warn(lifting_text(each, True))
+        confirm(f"Lift {', '.join(each['rule'] for each in unasked)}?", False)
+    return preview["revision"], [each["rule"] for each in preview["lifted"]]
+
+
 @rules.command("apply")
-@click.option("-f", "--file", type=click.File("rb"), required=True, help="A YAML file, or - for stdin.")
-@click.option("--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is in force.")
+@_file_option
+@_revision_option
+@_lift_option
+@dry_run_option
+@yes_option
 @output_option
 @pass_session
-def apply(session: CliSession, file: BinaryIO, revision: int | None, output: str) -> None:
+def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
     """Replace all rules with those of a file, and wait until every live node has them."""
+    from rivven_client.data_rules import replace_rules
+
     with _rules_in(file) as documents:
-        try:
-            answer = session.admin.put("/v1/rules", {"rules": documents, "revision": revision})
-        except ClientFailed as failure:
-            if "no such page" not in failure.reason:
-                raise
-            reason = f"the node at {session.admin.url} runs an older version, which has no rules on data"
-            raise CommandFailed(
-                reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND
-            ) from None
-    _changed(session, output, answer)
+        _change(session, output, partial(replace_rules, session.admin, documents or []), **options)
+
+
+@rules.command("add")
+@_file_option
+@_revision_option
+@_lift_option
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def add(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
+    """Add the rules of a file, or replace those of the same names. The other rules stay."""
+    from rivven_client.data_rules import patch_rules
+
+    with _rules_in(file) as documents:
+        _change(session, output, partial(patch_rules, session.admin, documents or [], ()), **options)
+
+
+@rules.command("remove")
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def remove(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
+    """Remove rules by name, which lifts their masks. The other rules stay."""
+    from rivven_client.data_rules import patch_rules
+
+    _change(session, output, partial(patch_rules, session.admin, (), names), **options)
 
 
 @rules.command("list")
@@ -129,11 +224,16 @@ def history(session: CliSession, output: str) -> None:
 
 @rules.command("rollback")
 @click.argument("revision", type=click.IntRange(1))
+@_lift_option
+@dry_run_option
+@yes_option
 @output_option
 @pass_session
-def rollback(session: CliSession, revision: int, output: str) -> None:
+def rollback(session: CliSession, /, revision: int, output: str, **options: Any) -> None:
     """Put the rules of an earlier revision in force. What was masked on write stays masked."""
-    _changed(session, output, session.admin.post("/v1/rules/rollback", {"revision": revision}))
+    from rivven_client.data_rules import roll_back
+
+    _change(session, output, partial(roll_back, session.admin, revision), **options)
 
 
 @rules.command("test")

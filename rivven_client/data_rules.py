@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from rivven_client.admin import AdminApi, path
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.failures import ClientFailed
+
+_log = logging.getLogger(__name__)
 
 Documents = Sequence[Mapping[str, Any]]
 """Rules as in the YAML file: each has `name`, `topics`, `type` and `config`."""
@@ -30,7 +34,63 @@ def trial_body(
     return body
 
 
+def _send(
+    request: Callable[[str, Item], Any], route: str, body: Item, lift: Sequence[str], dry_run: bool
+) -> Item:
+    """An older node refuses members that it does not know, so they are sent only where they matter."""
+    body = body | ({"dry_run": True} if dry_run else {})
+    try:
+        answer = request(route, body | ({"lift": list(lift)} if lift else {}))
+    except ClientFailed as failure:
+        if dry_run or not lacks_member(failure, "lift"):
+            raise
+        answer = request(route, body)  # That node protects no mask.
+    return {"dry_run": False, "lifted": [], **answer}
+
+
+def lacks_member(failure: ClientFailed, member: str) -> bool:
+    """Whether a node has refused a request because its version does not know this member of the body."""
+    return f"body.{member}: Extra inputs" in failure.reason
+
+
+def replace_rules(
+    api: AdminApi,
+    rules: Documents,
+    revision: int | None = None,
+    lift: Sequence[str] = (),
+    dry_run: bool = False,
+    route: str = "/v1/rules",
+) -> Item:
+    return _send(api.put, route, {"rules": list(rules), "revision": revision}, lift, dry_run)
+
+
+def patch_rules(
+    api: AdminApi,
+    rules: Documents,
+    remove: Sequence[str],
+    revision: int | None = None,
+    lift: Sequence[str] = (),
+    dry_run: bool = False,
+) -> Item:
+    body = {"rules": list(rules), "remove": list(remove), "revision": revision}
+    return _send(api.patch, path("rules"), body, lift, dry_run)
+
+
+def roll_back(
+    api: AdminApi, to: int, revision: int | None = None, lift: Sequence[str] = (), dry_run: bool = False
+) -> Item:
+    body = {"revision": to} | ({} if revision is None else {"in_force": revision})
+    return _send(api.post, path("rules", "rollback"), body, lift, dry_run)
+
+
+def lifting_text(lifted: Mapping[str, str], dry_run: bool) -> str:
+    """The warning for one entry of an answer's `lifted`."""
+    return f"the mask {lifted['rule']} {'would be' if dry_run else 'is'} lifted: {lifted['shows']}"
+
+
 def _changed(api: AdminApi, answer: Item) -> Item:
+    for lifted in () if answer["dry_run"] else answer["lifted"]:
+        _log.warning("%s", lifting_text(lifted, False))
     return {**answer, "unheard_nodes": sorted(api.unheard)}
 
 
@@ -41,14 +101,34 @@ class DataRuleCalls(Calls):
         return dict(self.api.get(path("rules"), None if revision is None else {"revision": revision}))
 
     @changes
-    def apply_data_rules(self, rules: Documents, *, revision: int | None = None) -> Item:
+    def apply_data_rules(
+        self,
+        rules: Documents,
+        *,
+        revision: int | None = None,
+        lift: Sequence[str] = (),
+        dry_run: bool = False,
+    ) -> Item:
         """Replace all rules. With `revision`, only if that one is still in force.
 
-        The answer has the new `revision`, what was `added`, `changed` and `removed`, `warnings`, and the
-        `unheard_nodes`.
+        The answer has the new `revision`, what was `added`, `changed` and `removed`, the masks that were
+        `lifted`, `warnings`, and the `unheard_nodes`. A broker that protects masks refuses to lift one that
+        `lift` does not name.
         """
         api = self.api
-        return _changed(api, api.put(path("rules"), {"rules": list(rules), "revision": revision}))
+        return _changed(api, replace_rules(api, rules, revision, lift, dry_run))
+
+    @changes
+    def add_data_rules(self, rules: Documents, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
+        """Add rules, or replace those of the same names. The others stay."""
+        api = self.api
+        return _changed(api, patch_rules(api, rules, (), None, lift, dry_run))
+
+    @changes
+    def remove_data_rules(self, names: Sequence[str], *, dry_run: bool = False) -> Item:
+        """Remove the rules of these names, which lifts their masks. The others stay."""
+        api = self.api
+        return _changed(api, patch_rules(api, (), names, dry_run=dry_run))
 
     @reads
     def data_rule_history(self) -> list[Item]:
@@ -56,10 +136,10 @@ class DataRuleCalls(Calls):
         return list(self.api.listing(path("rules", "revisions")))
 
     @changes
-    def roll_back_data_rules(self, revision: int) -> Item:
+    def roll_back_data_rules(self, revision: int, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
         """Put the rules of an earlier revision in force, as a new revision."""
         api = self.api
-        return _changed(api, api.post(path("rules", "rollback"), {"revision": revision}))
+        return _changed(api, roll_back(api, revision, None, lift, dry_run))
 
     @reads
     def try_data_rules(
@@ -78,6 +158,8 @@ class DataRuleCalls(Calls):
 class AwaitedDataRuleCalls:
     data_rules = awaited(DataRuleCalls.data_rules)
     apply_data_rules = awaited(DataRuleCalls.apply_data_rules)
+    add_data_rules = awaited(DataRuleCalls.add_data_rules)
+    remove_data_rules = awaited(DataRuleCalls.remove_data_rules)
     data_rule_history = awaited(DataRuleCalls.data_rule_history)
     roll_back_data_rules = awaited(DataRuleCalls.roll_back_data_rules)
     try_data_rules = awaited(DataRuleCalls.try_data_rules)

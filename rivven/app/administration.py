@@ -145,6 +145,7 @@ class Administration:
             changes=self._changes(s.metadata),
             cache_entry=console.cache_entry,
             pii_search=console.pii_search,
+            protect_masks=self._config.data_governance.protect_masks,
             rule_review=console.rule_review,
             rule_trial=console.rule_trial,
             relays=console.relays,

@@ -1,4 +1,4 @@
-"""The section `data_governance`: detection of personal data in all that is written at this node."""
+"""The section `data_governance`: the protection of masks, and detection of personal data at this node."""
 
 from __future__ import annotations
 
@@ -111,8 +111,11 @@ class PiiDetectionConfig(Strict):
 
 
 class DataGovernanceConfig(Strict):
-    """Rules on data that this node adds to those of `rivven rules`."""
+    """What this node adds to the rules on data of `rivven rules`."""
 
+    protect_masks: bool = Field(
+        default=False, description="Refuse a change of the rules that lifts a mask without naming it."
+    )
     pii_detection: PiiDetectionConfig = Field(
         default=PiiDetectionConfig(), description="Detection of personal data."
     )

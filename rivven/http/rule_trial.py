@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 from rivven.api.data_rules.topic_rules import TopicRules
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.cluster.metadata.data_rules import DataRules, TopicCover
+from rivven.cluster.metadata.data_rules import TopicCover
+from rivven.cluster.metadata.inheritances import Inheritances, joined
 from rivven.core.actions import WordError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.problems import Problem
@@ -27,7 +28,7 @@ from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.record import Record
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.rule import DataRule
 from rivven.types import Operation, ResourceType
 
 SAMPLE_BYTES_MAX = 1 << 20
@@ -54,22 +55,33 @@ class RuleTrial:
         self._stored = stored_topic(call, self._body.topic)
         self._notes: list[str] = []
 
-    async def run(self, in_force: DataRules, candidate: Sequence[DataRule] | None) -> RulesTried:
+    async def run(self, candidate: Sequence[DataRule] | None) -> RulesTried:
         call, body = self._call, self._body
         call.require(Operation.READ, ResourceType.TOPIC, self._stored)
         if body.records is not None:  # Only who may write can try guesses against tokens.
             call.require(Operation.WRITE, ResourceType.TOPIC, self._stored)
-        topic = self._kafka.metadata.image.topics.get(self._stored)
-        if is_imported(call, self._stored) or (topic is not None and topic.internal):
-            raise Problem(422, "no rule of yours covers an imported topic, or one of the broker's own")
-        covering = TopicCover(in_force.rules if candidate is None else candidate).of(body.topic)
+        image = self._kafka.metadata.image
+        topic = image.topics.get(self._stored)
+        if topic is not None and topic.internal:
+            raise Problem(422, "no rule covers the broker's own topics")
+        if is_imported(call, self._stored):
+            return await self._of_import()
+        covering = in_force = image.rules_covering(self._stored)
+        inherited = () if topic is None else image.of(Inheritances).of(topic.topic_id).rules
+        if candidate is not None:
+            covering = joined(TopicCover(candidate).of(body.topic), inherited)
         rules = self._rules_for(self._stored, covering)
         masks = self._masks_of_reader(rules.masks)
         if not covering:
             self._notes.append(f"no rule covers the topic {body.topic}")
+        if inherited:
+            names = ", ".join(rule.name for rule in inherited)
+            self._notes.append(f"{body.topic} has inherited these rules through a bridge: {names}")
+        if rules.on_write and topic is not None and topic.topic_id in image.mirrors:
+            self._notes.append(f"{body.topic} is a mirror, so it takes producers only after its promotion")
         if body.records is None:
-            self._note_own_masks(in_force.covering(body.topic))
-            results = [await self._of_stored(rules, masks, *each) for each in await self._newest()]
+            due = self._not_yet_applied(masks, in_force)
+            results = [await self._of_stored(rules, due, *each) for each in await self._newest()]
         else:
             given = (Record(0, call.now_ms, *each.parts()) for each in body.records)
             results = [await self._of_given(rules, masks, each) for each in given]
@@ -79,6 +91,23 @@ class RuleTrial:
             records=results,
             notes=self._notes,
         )
+
+    async def _of_import(self) -> RulesTried:
+        """All readers of an import have the same masks, so the caller's fetch shows what any of them gets.
+
+        The answer names no rule, because those are another namespace's.
+        """
+        if self._body.records is not None:
+            raise Problem(422, "an imported topic takes no writes, so only its stored records can be tried")
+        self._masks_of_reader(())  # It notes a reader who may not read at all.
+        self._notes.append(
+            f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
+        )
+        records = [
+            TrialRecord(partition=partition, offset=record.offset, seen=_shown(record))
+            for partition, record in await self._newest()
+        ]
+        return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
 
     def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
         """Without a reader, nobody's right lifts any."""
@@ -97,11 +126,16 @@ class RuleTrial:
             )
         return tuple(rule for rule in masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name))
 
-    def _note_own_masks(self, in_force: Sequence[DataRule]) -> None:
-        for rule in in_force:
-            on_read = isinstance(rule.config, MaskField) and rule.config.when == "read"
-            if on_read and not self._call.access.sees(Operation.UNMASK, ResourceType.RULE, rule.name):
-                self._notes.append(f"you may not unmask {rule.name}, so the records were masked by it first")
+    def _not_yet_applied(
+        self, masks: tuple[DataRule, ...], in_force: Sequence[DataRule]
+    ) -> tuple[DataRule, ...]:
+        """The caller's fetch applies the caller's masks. A second pass would make tokens of their tokens."""
+        own = self._rules_for(self._stored, in_force).masks_for(self._call.access, audited=False)
+        self._notes += [
+            f"you may not unmask {each.name}, so the records were masked by it first" for each in own
+        ]
+        applied = {rule.name: rule.config for rule in own}
+        return tuple(rule for rule in masks if applied.get(rule.name) != rule.config)
 
     async def _of_stored(
         self, rules: TopicRules, masks: tuple[DataRule, ...], partition: int, record: Record

@@ -11,6 +11,7 @@ from msgspec import Meta, msgpack, structs
 
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.rules.document import RuleFault, document_of, parse_rules, patterns_of
+from rivven.rules.lifting import lifted_masks
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,
@@ -23,6 +24,7 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
+from rivven_client.data_rules import lifting_text, replace_rules
 
 
 class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):
@@ -108,34 +110,27 @@ class RuleHandler(Handler):
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         self.site.require(self.site.namespace)
-        if change.before is not None and _hides(change.before) and not _covers(change.after, change.before):
-            change.needs = "masks"
+        if change.before is None:
+            return
+        old, new = (
+            [{"name": change.key.name, **each}] if each else [] for each in (change.before, change.after)
+        )
+        try:
+            shows = [each.shows for each in lifted_masks(list(parse_rules(old)), list(parse_rules(new)))]
+        except RuleFault:
+            shows = ["this version cannot read the rule in force, which may be a mask"]
+        if shows:
+            change.needs, change.note = "masks", shows[0]
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         rules = self._rules | {change.key.name: change.after for change in changes}
         rules = {name: members for name, members in rules.items() if members}
         documents = [{"name": name, **members} for name, members in rules.items()]
-        answer = self.site.api.put(self._route, {"rules": documents, "revision": self._revision})
+        lift = [change.key.name for change in changes if change.needs]  # --allow-delete masks was given.
+        answer = replace_rules(self.site.api, documents, self._revision, lift, route=self._route)
         self._revision, self._rules = answer["revision"], rules
+        for lifted in answer["lifted"]:
+            warn(lifting_text(lifted, False))
         for warning in answer["warnings"]:
             if not warning.endswith(" yet"):  # A mask is made before its topic on purpose.
                 warn(warning)
-
-
-def _hides(rule: Members) -> bool:
-    actions = rule["config"].get("actions", ())
-    return rule["type"] == "MaskField" or any(each["type"] != "warn" for each in actions)
-
-
-def _covers(new: Members, old: Members) -> bool:
-    """Whether a rule differs only by selecting more."""
-    if new.get("type") != old["type"]:
-        return False
-    after, before = ({"topics": each["topics"], **each["config"]} for each in (new, old))
-    growing = ("topics", "fields", "tags", "patterns")
-    return all(
-        all(item in after.get(name, ()) for item in before.get(name, ()))
-        if name in growing
-        else after.get(name) == before.get(name)
-        for name in after | before
-    )

@@ -92,14 +92,18 @@ class DataRules:
         if command.rules == self.rules:
             return (), self.revision
         if command.after != self.revision:
-            by = f" by {self.revisions[-1].principal}" if self.revisions else ""
-            raise RivvenError(
-                f"the rules are at revision {self.revision}{by}, not at {command.after}; nothing was changed",
-                ErrorCode.CONCURRENT_TRANSACTIONS,
-            )
+            raise self.conflict(command.after)
         check_size(command.rules)
         made = RulesRevision(self.revision + 1, command.rules, command.principal, now_ms, command.restores)
         return (made,), made.number
+
+    def conflict(self, expected: int) -> RivvenError:
+        """The refusal of a change that expects another revision to be in force."""
+        by = f" by {self.revisions[-1].principal}" if self.revisions else ""
+        return RivvenError(
+            f"the rules are at revision {self.revision}{by}, not at {expected}; nothing was changed",
+            ErrorCode.CONCURRENT_TRANSACTIONS,
+        )
 
     def apply(self, event: RulesRevision, version: int) -> None:
         self.version, self.revision, self.rules, self._cover = version, event.number, event.rules, None

@@ -12,10 +12,9 @@ from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
-from rivven.cluster.metadata.inheritances import Inheritances
 from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.subject_guards import check_no_rule_needs
 from rivven.cluster.metadata.subject_index import SubjectIndex
 from rivven.cluster.metadata.subject_records import (
     IMPORT,
@@ -34,7 +33,6 @@ from rivven.cluster.metadata.subject_records import (
     SubjectVersion,
     VersionRemoved,
     split_subject,
-    topic_of_subject,
 )
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, SCHEMA_TYPES
@@ -191,7 +189,7 @@ class Subjects(SubjectIndex):
         self.check_writable(subject)
         chosen = self._to_delete(command)
         if permanent:
-            _check_no_rule_covers(subject, image)
+            check_no_rule_needs(self, subject, chosen, image)
         going = set(chosen)
         for version in chosen:
             uses = [use for schema in self.referrers(version) for use in self.uses(schema)]
@@ -257,18 +255,3 @@ class Subjects(SubjectIndex):
 def _taken(what: str) -> RivvenError:
     reason = f"{what} is another schema here than at the source; bridge into a namespace without schemas"
     return RivvenError(reason, ErrorCode.POLICY_VIOLATION)
-
-
-def _check_no_rule_covers(subject: str, image: Any) -> None:
-    """Masks need every schema that a stored record may have, and tags add up over all versions."""
-    topic, rules, realms = topic_of_subject(subject), image.of(DataRules), image.realms
-    covering = list(rules.covering(topic)) if topic != subject and not split_subject(subject)[0] else []
-    covering += [rule for rule in rules.rules if subject in getattr(rule.config, "subjects", ())]
-    for entry in image.of(Inheritances).by_topic.values():
-        if subject in entry.subjects and realms.images.get(entry.realm, realms.root()) is image:
-            covering += entry.rules
-    if covering:
-        reason = (
-            f"The rule {covering[0].name} covers subject '{subject}', so it cannot be deleted permanently"
-        )
-        raise RegistryRefusal(42206, reason)

@@ -4,38 +4,70 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from functools import partial
+from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field
 
 from rivven.api.rules import Permission, Reach
 from rivven.audit.events import Fact, principal_text
+from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.data_rules import DATA_RULES_MAX, DataRules, PutDataRules, RulesRevision
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
 from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.rule_bodies import RuleDocument
 from rivven.http.admin.services import AdminServices
 from rivven.rules.rule import DataRule
-from rivven.types import Operation
+from rivven.types import WILDCARD, Operation
 
 NAMES_AUDITED = 50
+LIFTINGS_EXPLAINED = 5
+CATCH_UP_SECONDS = 5.0
+
+_IN_FORCE = "Refuse unless this revision is in force; by default the one at arrival."
+_RuleName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,100}$")]
 
 
-class RulesRequest(Input):
-    """All rules. Those that it lacks are removed."""
-
-    rules: list[RuleDocument] = Field(max_length=DATA_RULES_MAX)
-    revision: int | None = Field(
-        default=None, ge=0, description="Refuse unless this one is in force; by default the one at arrival."
+class _ChangeRequest(Input):
+    dry_run: bool = Field(default=False, description="Answer as usual, and change nothing.")
+    lift: list[_RuleName | Literal["*"]] = Field(
+        default=[],
+        max_length=DATA_RULES_MAX,
+        description="The masks that this change is meant to lift, by their rules' names; * is all of them.",
     )
 
 
-class RollbackRequest(Input):
+class RulesRequest(_ChangeRequest):
+    """All rules. Those that it lacks are removed."""
+
+    rules: list[RuleDocument] = Field(max_length=DATA_RULES_MAX)
+    revision: int | None = Field(default=None, ge=0, description=_IN_FORCE)
+
+
+class RulesPatch(_ChangeRequest):
+    """The rules that it does not name stay."""
+
+    rules: list[RuleDocument] = Field(
+        default=[],
+        max_length=DATA_RULES_MAX,
+        description="Each replaces the rule of its name, or comes last.",
+    )
+    remove: list[_RuleName] = Field(
+        default=[], max_length=DATA_RULES_MAX, description="These need no entry in `lift`."
+    )
+    revision: int | None = Field(default=None, ge=0, description=_IN_FORCE)
+
+
+class RollbackRequest(_ChangeRequest):
     revision: int = Field(ge=1, description="Its rules become a new revision.")
+    in_force: int | None = Field(default=None, ge=0, description=_IN_FORCE)
 
 
 class RevisionQuery(Input):
@@ -56,7 +88,16 @@ class RulesDifference(BaseModel):
     removed: list[str]
 
 
+class LiftedInfo(BaseModel):
+    rule: str
+    shows: str = Field(description="Which readers newly see what, and why.")
+
+
 class RulesChanged(RulesDifference):
+    """After a dry run, `revision` is the one that stays in force."""
+
+    dry_run: bool
+    lifted: list[LiftedInfo] = Field(description="The masks that hide less than before.")
     warnings: list[str] = Field(description="What is probably not meant. The rules hold nevertheless.")
 
 
@@ -89,15 +130,17 @@ def _kept(family: DataRules, number: int) -> RulesRevision:
 def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:
     """Rules can be long, so the trail gets their digest. The history has them whole."""
     documents = getattr(call.body, "rules", None)
+    facts = {**call.outcome, "dry_run": True} if getattr(call.body, "dry_run", False) else dict(call.outcome)
     if documents is None:
-        return dict(call.outcome)
+        return facts
     text = json.dumps([each.model_dump() for each in documents], sort_keys=True)
-    return {"rules": len(documents), "sha256": hashlib.sha256(text.encode()).hexdigest(), **call.outcome}
+    return {"rules": len(documents), "sha256": hashlib.sha256(text.encode()).hexdigest(), **facts}
 
 
 class _Handlers:
     def __init__(self, services: AdminServices) -> None:
         self._root, self._review = services.metadata, services.rule_review
+        self._protect_masks = services.protect_masks
 
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
@@ -130,29 +173,96 @@ class _Handlers:
         return page(revisions, lambda each: f"{each.number:012}", shown, call.query)
 
     async def put(self, call: AdminRequest) -> RulesChanged:
-        family = self._family(call)
-        after, before = family.revision if call.body.revision is None else call.body.revision, family.rules
+        after, before = await self._replaced(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
-        return await self._change(call, before, PutDataRules(rules, _author(call), after))
+        return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
+
+    async def patch(self, call: AdminRequest) -> RulesChanged:
+        from rivven.rules.document import document_of
+
+        after, before = await self._replaced(call, call.body.revision)
+        given = await self._review().compiled([each.model_dump() for each in call.body.rules])
+        rules = {rule.name: rule for rule in before}
+        for name in dict.fromkeys(call.body.remove):
+            if rules.pop(name, None) is None:
+                raise not_found(f"there is no rule {name}; nothing was changed")
+        rules |= {rule.name: rule for rule in given}
+        try:
+            if given:  # Some limits hold for all rules of a topic together.
+                await self._review().compiled([document_of(rule) for rule in rules.values()])
+        except Problem as problem:  # Its places are not those of the request.
+            reasons = "; ".join(each.reason for each in problem.fields)
+            raise Problem(422, f"together with the rules in force, {problem.detail}: {reasons}") from None
+        command = PutDataRules(tuple(rules.values()), _author(call), after)
+        return await self._change(
+            call, before, command, call.body.revision, set(call.body.remove) - rules.keys()
+        )
 
     async def roll_back(self, call: AdminRequest) -> RulesChanged:
+        after, before = await self._replaced(call, call.body.in_force)
+        old = _kept(self._family(call), call.body.revision)
+        command = PutDataRules(old.rules, _author(call), after, old.number)
+        return await self._change(call, before, command, call.body.in_force)
+
+    async def _replaced(self, call: AdminRequest, expected: int | None) -> tuple[int, Sequence[DataRule]]:
+        """The revision in force and its rules. The controller refuses the change if that is outdated."""
+        if expected is not None and expected > self._family(call).revision:
+            with suppress(TimeoutError):
+                await CatchUp(self._root).wait(CATCH_UP_SECONDS)
         family = self._family(call)
-        old = _kept(family, call.body.revision)
-        command = PutDataRules(old.rules, _author(call), family.revision, old.number)
-        return await self._change(call, family.rules, command)
+        return family.revision, family.rules
 
     async def _change(
-        self, call: AdminRequest, before: Sequence[DataRule], command: PutDataRules
+        self,
+        call: AdminRequest,
+        before: Sequence[DataRule],
+        command: PutDataRules,
+        expected: int | None,
+        removed: Collection[str] = (),
     ) -> RulesChanged:
+        from rivven.rules.lifting import lifted_masks
+
         # A controller of an older version could not say why it refuses.
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
+        if expected is not None and expected != command.after and command.rules != before:
+            raise self._family(call).conflict(expected)
+        found = this_turn().slices(lifted_masks(before, command.rules), 10)
+        lifted = [LiftedInfo(**each._asdict()) async for some in found for each in some]
+        call.outcome = _facts_of_lifting(lifted)
+        refusal = _refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
+        if refusal and not call.body.dry_run:
+            raise RivvenError(f"nothing was changed: {refusal}", ErrorCode.POLICY_VIOLATION)
         warnings = await self._review().warnings(call, self._metadata(call), command.rules)
-        revision = await self._metadata(call).submit(command)
         difference = _difference(before, command.rules)
-        call.outcome = {"revision": revision} | {
-            word: names[:NAMES_AUDITED] for word, names in difference.items() if names
-        }
-        return RulesChanged(revision=revision, warnings=warnings, **difference)
+        if call.body.dry_run:
+            revision = command.after
+            warnings += [f"this would be refused: {refusal}"] if refusal else []
+        else:
+            revision = await self._metadata(call).submit(command)
+            call.outcome = {"revision": revision, **call.outcome} | {
+                word: names[:NAMES_AUDITED] for word, names in difference.items() if names
+            }
+        return RulesChanged(
+            revision=revision, dry_run=call.body.dry_run, lifted=lifted, warnings=warnings, **difference
+        )
+
+
+def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
+    """Why a broker that protects masks refuses a change. Empty if the caller has named each lifted mask."""
+    if WILDCARD in meant or not (names := [each.rule for each in lifted if each.rule not in meant]):
+        return ""
+    return (
+        "under data_governance.protect_masks, a change must name each mask that it lifts "
+        f"(--lift NAME, or `lift` in the request), and this one lifts {', '.join(names)}"
+    )
+
+
+def _facts_of_lifting(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
+    """An event drops details that are too long for its line, so only the first few masks are explained."""
+    if not lifted:
+        return {}
+    explained = [f"{each.rule}: {each.shows}" for each in lifted[:LIFTINGS_EXPLAINED]]
+    return {"lifted": [each.rule for each in lifted], "shows": explained}
 
 
 def _author(call: AdminRequest) -> str:
@@ -181,6 +291,14 @@ def routes(services: AdminServices) -> list[Route]:
             request=RulesRequest,
             facts=facts_of_rules,
         ),
+        change(
+            "PATCH",
+            "/v1/rules",
+            handler=handlers.patch,
+            summary="Add, replace or remove some rules on data; the others stay",
+            request=RulesPatch,
+            facts=facts_of_rules,
+        ),
         read(
             "/v1/rules/revisions",
             handler=handlers.history,
@@ -194,6 +312,6 @@ def routes(services: AdminServices) -> list[Route]:
             handler=handlers.roll_back,
             summary="Put the rules of an earlier revision in force",
             request=RollbackRequest,
-            facts=lambda call: {"restores": call.body.revision, **call.outcome},
+            facts=lambda call: {"restores": call.body.revision, **facts_of_rules(call)},
         ),
     ]

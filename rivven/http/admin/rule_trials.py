@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from rivven.api.rules import Permission, Reach
-from rivven.cluster.metadata.data_rules import DataRules
 from rivven.http.admin.data_rules import facts_of_rules
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.rule_bodies import RulesTried, TrialRequest
@@ -22,7 +21,7 @@ def routes(services: AdminServices, root: Explainer) -> list[Route]:
             review = services.rule_review()
             candidate = await review.compiled([each.model_dump() for each in call.body.rules])
             warnings = await review.warnings(call, metadata, candidate)
-        answer = await services.rule_trial(call, explainer).run(metadata.image.of(DataRules), candidate)
+        answer = await services.rule_trial(call, explainer).run(candidate)
         answer.notes += warnings
         return answer
 

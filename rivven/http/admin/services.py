@@ -159,4 +159,5 @@ class AdminServices(Struct, frozen=True):
     """It gives None until there is a tenant."""
     issuer_networks: Sequence[str] = ()
     insecure: bool = False
+    protect_masks: bool = False
     region: str | None = None

@@ -1,0 +1,75 @@
+"""Refuses the permanent deletion of schema versions that a rule on data rests on. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.inheritances import Inheritances
+from rivven.cluster.metadata.subject_index import SubjectIndex
+from rivven.cluster.metadata.subject_records import (
+    RegistryRefusal,
+    SubjectVersion,
+    in_context,
+    split_subject,
+    topic_of_subject,
+)
+from rivven.rules.rule import DataRule, MaskField
+
+SEARCHED_CHARACTERS_MAX = 2 << 20
+"""The schemas of a larger subject are not searched, and count as naming every field and tag."""
+
+_WORD = re.compile(r"\w+")
+
+
+def check_no_rule_needs(
+    registry: SubjectIndex, subject: str, going: Collection[SubjectVersion], image: Any
+) -> None:
+    """Masks need every schema that a stored record may have. Tags and names add up over all versions."""
+    topic, own, realms = topic_of_subject(subject), image.of(DataRules), image.realms
+    covering = list(own.covering(topic)) if topic != subject and not split_subject(subject)[0] else []
+    covering += [
+        rule
+        for rule in own.rules
+        if any(in_context("", each) == subject for each in getattr(rule.config, "subjects", ()))
+    ]
+    rules = list(own.rules)
+    for entry in image.of(Inheritances).by_topic.values():
+        if realms.images.get(entry.realm, realms.root()) is image:
+            rules += entry.rules
+            covering += entry.rules if subject in entry.subjects else ()
+    if covering:
+        reason = f"The rule {covering[0].name} covers subject '{subject}'"
+    elif name := _mask_resting_on(registry, subject, set(going), rules):
+        reason = f"The mask {name} may rest on a tag or a former name of a field in subject '{subject}'"
+    else:
+        return
+    raise RegistryRefusal(42206, f"{reason}, so it cannot be deleted permanently")
+
+
+def _mask_resting_on(
+    registry: SubjectIndex, subject: str, going: set[SubjectVersion], rules: Sequence[DataRule]
+) -> str:
+    """A mask also reads the subjects of any schema that a record names, as under RecordNameStrategy.
+
+    The controller parses no schema, so it looks for the words of a mask's fields and tags. Records whose own
+    schema goes are withheld, so only the schemas that stay can lose a mask.
+    """
+    masks = [(rule.name, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
+    schemas = {each.id: registry.schema_of(each) for each in registry.versions(subject)} if masks else {}
+    staying = [key for key, schema in schemas.items() if not going.issuperset(registry.uses(schema))]
+    if not staying:
+        return ""
+    texts = {key: f"{schema.text} {schema.metadata}" for key, schema in schemas.items()}
+    searched = sum(map(len, texts.values())) <= SEARCHED_CHARACTERS_MAX
+    words = {key: set(_WORD.findall(text)) if searched else set() for key, text in texts.items()}
+    in_going = set[str]().union(*(words[each.id] for each in going))
+    in_some = set[str]().union(*words.values()) - set.intersection(*(words[key] for key in staying))
+    for name, config in masks:
+        tagged = any(in_going.issuperset(_WORD.findall(tag)) for tag in config.tags)
+        named = not in_some.isdisjoint(_WORD.findall(" ".join(config.fields)))
+        if tagged or named or (not searched and (config.fields or config.tags)):
+            return name
+    return ""

@@ -1,0 +1,187 @@
+"""Finds the masks that a change of the rules on data lifts, wholly or in part. Pure.
+
+It compares rules and reads no record, so a change that might show more counts as lifting. A rule is compared
+with the rule of the same name: `unmask` is granted by name, so another rule does not replace it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from msgspec import structs
+
+from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern, Validate
+
+NAMES_SHOWN_MAX: Final = 8
+"""A sentence counts the names of a list beyond this many."""
+
+_STRENGTH: Final = {"warn": 0, "mask": 1, "reject": 2}
+_PLACEHOLDER: Final = re.compile(r"\{[^{}]*\}")
+_COMPARED: Final = frozenset(
+    ("when", "fields", "tags", "except_", "patterns", "mask_patterns", "key", "headers", "subjects")
+)
+"""A change of any other setting of a mask counts as lifting it."""
+
+
+class LiftedMask(NamedTuple):
+    rule: str
+    shows: str
+    """Which readers newly see what, and why."""
+
+
+def lifted_masks(before: Sequence[DataRule], after: Sequence[DataRule]) -> Iterator[LiftedMask]:
+    """One entry for each rule of `before` that hides less in `after`."""
+    successors = {rule.name: rule for rule in after}
+    for old in before:
+        if (new := successors.get(old.name)) != old and (shows := "; ".join(_losses(old, new))):
+            yield LiftedMask(old.name, shows)
+
+
+def _losses(old: DataRule, new: DataRule | None) -> Iterator[str]:
+    if not (hidden := _hidden_by(old.config)):
+        return
+    readers = f"readers of {_listed(old.topics)} newly see"
+    if new is None:
+        yield f"{readers} {hidden}, because the rule is removed or renamed"
+        return
+    if type(new.config) is not type(old.config):
+        yield f"{readers} {hidden}, because the rule becomes a {type(new.config).__name__}"
+        return
+    if dropped := _uncovered(old.topics, new.topics):
+        yield f"readers of {_listed(dropped)} newly see {hidden}, because the rule no longer covers them"
+    shown: list[str] = []
+    if isinstance(old.config, MaskField) and isinstance(new.config, MaskField):
+        shown = [*_unselected(old.config, new.config), *_less_masked(old.config, new.config)]
+    elif isinstance(old.config, DetectPii) and isinstance(new.config, DetectPii):
+        shown = list(_less_detected(old.config, new.config))
+    if shown:
+        yield f"{readers} {', and '.join(shown)}"
+
+
+def _hidden_by(config: Validate | MaskField | DetectPii) -> str:
+    """Empty for a rule that hides nothing: one that validates, or that only warns of personal data."""
+    if isinstance(config, Validate):
+        return ""
+    if isinstance(config, DetectPii):
+        return _some("matches of", [each.name for each, strength in _strengths(config) if strength])
+    parts = (
+        "" if config.except_ is None else "all fields",
+        _some("the fields", config.fields),
+        _some("the fields tagged", config.tags),
+        _some("matches of", [each.name for each in config.patterns]),
+    )
+    return " and ".join(filter(None, parts))
+
+
+def _uncovered(old: Sequence[str], new: Sequence[str]) -> list[str]:
+    kept, lengths = set(new), {len(topic) - 1 for topic in new if topic.endswith("*")}
+    return [
+        topic
+        for topic in old
+        if topic not in kept and not any(topic[:length] + "*" in kept for length in lengths)
+    ]
+
+
+def _unselected(old: MaskField, new: MaskField) -> Iterator[str]:
+    if old.when == "read" and new.when == "write":
+        yield f"{_hidden_by(old)} in the records that are stored already, which a mask on write leaves"
+    if old.when == "write" and new.when == "read":
+        yield f"{_hidden_by(old)} if they have unmask, because new records are stored whole"
+    if old.except_ is not None and new.except_ is None:
+        yield "the fields that only `except` selected"
+    elif old.except_ is not None and (excepted := _lacking(new.except_ or (), old.except_)):
+        yield _some("the excepted fields", excepted)
+    if new.except_ == ():  # Everything is selected.
+        return
+    fields = set(new.fields)
+    lost = (
+        _some("the fields", [each for each in old.fields if fields.isdisjoint(_enclosing(each))]),
+        _some("the fields tagged", _lacking(old.tags, new.tags)),
+        _some("matches of", [each.name for each in old.patterns if not _finds_all(new.patterns, each)]),
+        _some("the fields selected by the schemas of", _lacking(old.subjects, new.subjects)),
+    )
+    yield from filter(None, lost)
+
+
+def _enclosing(field: str) -> list[str]:
+    """The names and pointers that select at least what `field` selects."""
+    if not field.startswith("/"):
+        return [field]
+    steps = field[1:].split("/")
+    names = [step for step in steps if step != "*" and "~" not in step and not step.isdigit()]
+    return [*names, *accumulate(f"/{step}" for step in steps)]
+
+
+def _less_masked(old: MaskField, new: MaskField) -> Iterator[str]:
+    yield from _wider_patterns(old, new)
+    if old.key == "token" and new.key == "clear":
+        yield "the keys of records"
+    elif old.key == "token":
+        # A key without a known schema becomes a token as a whole.
+        typed = [each for each in _lacking(new.subjects, old.subjects) if each.endswith("-key")]
+        if typed:
+            yield _some("the unselected fields of keys with a schema of", typed)
+    if headers := _lacking(new.headers, old.headers):
+        yield _some("the headers", headers)
+    for setting in structs.fields(MaskField):
+        if setting.name not in _COMPARED and getattr(old, setting.name) != getattr(new, setting.name):
+            yield f"what the new `{setting.encode_name}` shows"
+
+
+def _wider_patterns(old: MaskField, new: MaskField) -> Iterator[str]:
+    """A new entry of `mask_patterns` counts too: its field may lie inside one that was masked throughout."""
+    before, after = (
+        {key: set(_PLACEHOLDER.findall(pattern)) for key, pattern in config.mask_patterns.items()}
+        for config in (old, new)
+    )
+    by_any = set[str]().union(*after.values())
+    by_tags = set[str]().union(*(after.get(tag, ()) for tag in new.tags))
+    for key in before.keys() - after.keys():
+        # Another entry may take over. One without placeholders is there to overrule the others.
+        inherited = by_tags.union(*(after.get(each, ()) for each in _enclosing(key)))
+        after[key] = inherited if before[key] else by_any
+    for placeholder in sorted(by_any):
+        keys = [key for key in after if placeholder in after[key] and placeholder not in before.get(key, ())]
+        if keys:
+            yield _some(f"{placeholder} of", sorted(keys))
+
+
+def _less_detected(old: DetectPii, new: DetectPii) -> Iterator[str]:
+    now = _strengths(new)
+    weakened = [
+        pattern.name
+        for pattern, strength in _strengths(old)
+        if strength and not _finds_all([each for each, other in now if other >= strength], pattern)
+    ]
+    if weakened:
+        yield _some("new records with matches of", weakened)
+
+
+def _strengths(config: DetectPii) -> list[tuple[TextPattern, int]]:
+    actions = {action.severity: _STRENGTH[action.type] for action in config.actions}
+    return [(pattern, actions.get(pattern.severity, 0)) for pattern in config.patterns]
+
+
+def _finds_all(patterns: Iterable[TextPattern], old: TextPattern) -> bool:
+    """Without its check, a pattern finds more."""
+    return any(
+        (each.name, each.regex) == (old.name, old.regex) and each.check in (old.check, "none")
+        for each in patterns
+    )
+
+
+def _lacking(names: Sequence[str], among: Sequence[str]) -> list[str]:
+    there = set(among)
+    return [name for name in names if name not in there]
+
+
+def _some(what: str, names: Sequence[str]) -> str:
+    return f"{what if names[1:] else what.removesuffix('s')} {_listed(names)}" if names else ""
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
+    return ", ".join(name[:100] for name in names[:NAMES_SHOWN_MAX]) + more
