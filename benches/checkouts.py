@@ -24,17 +24,19 @@ BASELINE = "9ccbc39d"
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """The code of a broker and its event loop; without one, the broker chooses."""
+    """The code of a broker, its event loop and its TLS engine. The broker chooses what is not given."""
 
     name: str
     checkout: Path
     event_loop: str = ""
+    tls_engine: str = ""
 
     def install(self, nodes: list[ShippedBroker], bytecode: Path) -> None:
         """Let the nodes run this code, which writes nothing into its checkout. The first is the founder."""
-        founder, loop = nodes[0], {"RIVVEN_EVENT_LOOP": self.event_loop} if self.event_loop else {}
+        choices = {"RIVVEN_EVENT_LOOP": self.event_loop, "RIVVEN_SERVER__TLS_ENGINE": self.tls_engine}
+        founder, variables = nodes[0], {name: value for name, value in choices.items() if value}
         program = founder.directory / "program"
-        write_program(program, self.checkout, PYTHONPYCACHEPREFIX=bytecode, **loop)
+        write_program(program, self.checkout, PYTHONPYCACHEPREFIX=bytecode, **variables)
         # This code makes its own data directory, because it may not read ours.
         for made in (founder.data, Path(f"{founder.data}-keys")):
             shutil.rmtree(made, ignore_errors=True)

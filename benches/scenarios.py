@@ -29,6 +29,7 @@ from benches import (
     replication,
     tenants,
     tiering,
+    tls_engines,
     transactions,
     transforms,
 )
@@ -155,6 +156,10 @@ class Scenarios:
             return
         base, new = (Candidate(name, ROOT, name) for name in ("asyncio", "uvloop"))
         compare(self._report, "event loops", base, new, pairs=6)
+
+    def tls_engines(self) -> None:
+        """rustls beside `ssl`, and beside the last commit that had a record layer of its own."""
+        tls_engines.measure(self._report, self._directory)
 
     def dirty_partitions(self) -> None:
         """One request that writes to many partitions: what one group commit costs."""

@@ -98,6 +98,9 @@ class Node:
     @property
     def last_index(self) -> int: ...
 
+RUSTLS_PROTECTS_RECORDS: bool
+"""Earlier builds lack this name. They encrypt TLS records themselves, so the broker takes `ssl` instead."""
+
 class TlsSettings:
     """One side's certificates for TLS 1.3, without tickets or resumption. It never changes."""
 
@@ -131,9 +134,10 @@ class TlsSession:
         first_read_bytes: int,
         dataless_bytes_max: int,
         ciphertext_per_data: int,
-        records_per_key: int,
+        records_per_key: int = ...,
     ) -> None:
-        """`rivven.server.transport` and `rivven.server.rustls` explain the limits."""
+        """`rivven.server.transport` explains the limits. Earlier brokers pass `records_per_key`, which must
+        be 2^24: rustls updates a key of AES-GCM after that many records."""
 
     def accepts(self, hello: bytes) -> bool:
         """Take a client's first record, which the caller has read, and tell whether rustls can answer it
@@ -148,7 +152,7 @@ class TlsSession:
     def receive_into(self, buffer: memoryview | bytearray, most: int) -> int:
         """Read the socket at most once and for at most `most` bytes, and decrypt all records that fit.
         Returns the number of bytes, 0 at the end of the stream, or -1 if there are none yet.
-        The rest of `buffer` may be overwritten. No call moves more than 1 MiB on the socket."""
+        No call moves more than 1 MiB on the socket."""
 
     def send(self, buffers: Iterable[memoryview | bytes], most: int) -> int:
         """Encrypt up to `most` bytes from the front of `buffers`, and return their number once the socket
@@ -164,4 +168,4 @@ class TlsSession:
         """The certificates that the peer sent (DER), its own first."""
 
     def notify_close(self) -> None:
-        """Send close_notify if the socket takes it now. Raises nothing."""
+        """Send close_notify if the socket takes it now, which ends the session. Raises nothing."""

@@ -7,8 +7,7 @@ mod messages;
 mod node;
 mod records;
 mod store;
-mod tls_handshake;
-mod tls_records;
+mod tls_connection;
 mod tls_session;
 mod tls_settings;
 mod tls_stream;
@@ -35,6 +34,7 @@ fn encode(message: &impl protobuf::Message) -> Vec<u8> {
 fn rivven_raft(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("EntriesLost", module.py().get_type::<EntriesLost>())?;
     module.add("Panic", module.py().get_type::<PanicException>())?;
+    module.add("RUSTLS_PROTECTS_RECORDS", true)?;
     module.add_function(wrap_pyfunction!(records::founded, module)?)?;
     module.add_function(wrap_pyfunction!(records::recovered, module)?)?;
     module.add_class::<tls_settings::TlsSettings>()?;

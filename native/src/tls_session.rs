@@ -11,7 +11,7 @@ use pyo3::buffer::PyUntypedBuffer;
 use pyo3::exceptions::PyOSError;
 use pyo3::intern;
 use pyo3::prelude::*;
-use rustls::{CertificateError, Error, InvalidMessage};
+use rustls::{CertificateError, Error, InvalidMessage, PeerMisbehaved};
 
 use crate::invalid;
 use crate::tls_settings::TlsSettings;
@@ -19,6 +19,8 @@ use crate::tls_stream::{Fault, Limits, Stop, Stream, CALL_BYTES_MAX};
 
 const SEND_BUFFERS_MAX: usize = 1024;
 const EBADF: i32 = 9;
+/// rustls updates a key of AES-GCM after this many records.
+const RECORDS_PER_KEY: u64 = 1 << 24;
 
 #[pyclass(module = "rivven_raft")]
 pub struct TlsSession {
@@ -31,7 +33,7 @@ pub struct TlsSession {
 #[pymethods]
 impl TlsSession {
     #[new]
-    #[pyo3(signature = (sock, settings, *, first_read_bytes, dataless_bytes_max, ciphertext_per_data, records_per_key))]
+    #[pyo3(signature = (sock, settings, *, first_read_bytes, dataless_bytes_max, ciphertext_per_data, records_per_key = RECORDS_PER_KEY))]
     fn new(
         sock: Py<PyAny>,
         settings: Py<TlsSettings>,
@@ -40,9 +42,12 @@ impl TlsSession {
         ciphertext_per_data: u16,
         records_per_key: u64,
     ) -> PyResult<Self> {
+        if records_per_key != RECORDS_PER_KEY {
+            return Err(invalid("rustls updates a key after 2^24 records"));
+        }
         let (first_read_bytes, ciphertext_per_data) = (first_read_bytes.get(), ciphertext_per_data.into());
-        let limits = Limits { first_read_bytes, dataless_bytes_max, ciphertext_per_data, records_per_key };
-        let stream = catch_unwind(AssertUnwindSafe(|| Stream::new(settings.get().handshake(0)?, limits)));
+        let limits = Limits { first_read_bytes, dataless_bytes_max, ciphertext_per_data };
+        let stream = catch_unwind(AssertUnwindSafe(|| Stream::new(settings.get().connection(0)?, limits)));
         match stream.map_err(|_| Fault::Panic).and_then(|stream| stream.map_err(Fault::Tls)) {
             Ok(stream) => Ok(Self { socket: sock, settings, limits, stream }),
             Err(fault) => Err(Python::attach(|py| ssl_error(py, &fault))?),
@@ -54,8 +59,8 @@ impl TlsSession {
         let try_each = |stream: &mut Stream| {
             for attempt in 0..settings.attempts() {
                 *stream = settings
-                    .handshake(attempt)
-                    .and_then(|handshake| Stream::new(handshake, limits))
+                    .connection(attempt)
+                    .and_then(|connection| Stream::new(connection, limits))
                     .map_err(|error| Stop::Fault(Fault::Tls(error)))?;
                 if stream.accepts(hello) {
                     return Ok(true);
@@ -103,7 +108,7 @@ impl TlsSession {
                 break;
             }
         }
-        self.run(buffers.py(), |stream, socket| stream.send(socket, &mut parts))
+        self.run(buffers.py(), |stream, socket| stream.send(socket, &parts))
     }
 
     fn pending(&self) -> usize {
@@ -212,13 +217,17 @@ fn reason(fault: &Fault) -> String {
     match fault {
         Fault::Panic => "an internal error in rustls",
         Fault::CutHandshake => "UNEXPECTED_EOF_WHILE_READING",
-        Fault::Dataless => "the peer sends messages without data",
+        Fault::Closed => "PROTOCOL_IS_SHUTDOWN",
+        Fault::Dataless
+        | Fault::Tls(Error::PeerMisbehaved(
+            PeerMisbehaved::TooManyEmptyFragments | PeerMisbehaved::TooManyKeyUpdateRequests,
+        )) => "the peer sends messages without data",
         Fault::Tls(Error::InvalidCertificate(_)) => "CERTIFICATE_VERIFY_FAILED",
         Fault::Tls(Error::NoCertificatesPresented) => "PEER_DID_NOT_RETURN_A_CERTIFICATE",
         Fault::Tls(Error::DecryptError) => "DECRYPTION_FAILED_OR_BAD_RECORD_MAC",
         Fault::Tls(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => "WRONG_VERSION_NUMBER",
         Fault::Tls(Error::InvalidMessage(InvalidMessage::MessageTooLarge)) => "ENCRYPTED_LENGTH_TOO_LONG",
-        Fault::Tls(Error::InvalidMessage(InvalidMessage::UnexpectedMessage(_))) => "UNEXPECTED_MESSAGE",
+        Fault::Tls(Error::PeerSentOversizedRecord) => "DATA_LENGTH_TOO_LONG",
         Fault::Tls(Error::AlertReceived(alert)) => {
             let mut name = String::from("TLSV1_ALERT");
             let mut after_small = true;

@@ -17,7 +17,7 @@ use rustls::{
 };
 
 use crate::invalid;
-use crate::tls_handshake::{Handshake, Side};
+use crate::tls_connection::{Connection, Side};
 
 enum Config {
     /// The first has all groups, and each further one a single group. rustls asks for a second hello if it
@@ -55,7 +55,6 @@ impl TlsSettings {
                 .dangerous()
                 .with_custom_certificate_verifier(judge.ok_or_else(|| invalid("a client needs `verify`"))?)
                 .with_client_cert_resolver(own);
-            config.enable_secret_extraction = true;
             config.resumption = Resumption::disabled();
             return Ok(Self(Config::Client(Arc::new(config))));
         }
@@ -70,7 +69,6 @@ impl TlsSettings {
                 None => builder.with_no_client_auth(),
             }
             .with_cert_resolver(own.clone());
-            config.enable_secret_extraction = true;
             config.ignore_client_order = true;
             config.send_tls13_tickets = 0;
             config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -88,9 +86,11 @@ impl TlsSettings {
         }
     }
 
-    pub fn handshake(&self, attempt: usize) -> Result<Handshake, Error> {
-        Ok(Handshake::new(match &self.0 {
-            Config::Server(configs) => Side::Server(UnbufferedServerConnection::new(configs[attempt].clone())?),
+    pub fn connection(&self, attempt: usize) -> Result<Connection, Error> {
+        Ok(Connection::new(match &self.0 {
+            Config::Server(configs) => {
+                Side::Server(UnbufferedServerConnection::new(configs[attempt].clone())?)
+            }
             Config::Client(config) => {
                 // rustls wants a name, and sends none for an address. Nothing checks it.
                 let nameless = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);

@@ -2,15 +2,15 @@
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read, Write};
-use std::mem::{replace, take};
+use std::mem::take;
 use std::net::TcpStream;
 
 use rustls::pki_types::CertificateDer;
-use rustls::{AlertDescription, Error, HandshakeKind, InvalidMessage};
+use rustls::{ContentType, Error, HandshakeKind, InvalidMessage};
 
-use crate::tls_handshake::Handshake;
-use crate::tls_records::{Records, ALERT, CHANGE_CIPHER_SPEC, DATA, DATA_BYTES_MAX, HANDSHAKE, HEADER_BYTES};
+use crate::tls_connection::{Connection, DATA_BYTES_MAX};
 
+const HEADER_BYTES: usize = 5;
 const CIPHERTEXT_BYTES_MAX: usize = DATA_BYTES_MAX + 256;
 /// The most bytes that one call reads or sends.
 pub const CALL_BYTES_MAX: usize = 1 << 20;
@@ -27,7 +27,6 @@ pub struct Limits {
     pub first_read_bytes: usize,
     pub dataless_bytes_max: usize,
     pub ciphertext_per_data: usize,
-    pub records_per_key: u64,
 }
 
 #[derive(Clone)]
@@ -35,6 +34,8 @@ pub enum Fault {
     Tls(Error),
     Dataless,
     CutHandshake,
+    /// This side has sent close_notify, which no data may follow.
+    Closed,
     Panic,
 }
 
@@ -53,12 +54,6 @@ impl From<io::Error> for Stop {
     }
 }
 
-enum Phase {
-    Handshake(Box<Handshake>),
-    Open(Records),
-    Failed(Fault),
-}
-
 /// Bytes that wait for a later call. An idle connection has no allocation in these.
 #[derive(Default)]
 struct Waiting {
@@ -75,6 +70,10 @@ impl Waiting {
         &self.bytes[self.from..]
     }
 
+    fn get_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[self.from..]
+    }
+
     fn skip(&mut self, size: usize) {
         self.from += size;
         if self.from == self.bytes.len() {
@@ -83,25 +82,14 @@ impl Waiting {
     }
 }
 
-/// Several buffers, read as one.
-struct Joined<'a, 'b>(&'a mut [&'b [u8]]);
-
-impl Read for Joined<'_, '_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while let [[], ..] = self.0 {
-            self.0 = &mut take(&mut self.0)[1..];
-        }
-        self.0.first_mut().map_or(Ok(0), |first| first.read(out))
-    }
-}
-
 pub struct Stream {
-    phase: Phase,
+    /// A fault drops the connection with its keys.
+    tls: Result<Connection, Fault>,
     limits: Limits,
     pub peer_chain: Vec<CertificateDer<'static>>,
     /// Ciphertext: a partial record, and whole ones for which the caller had no room.
     unread: Waiting,
-    /// The data of one record for which the caller had no room.
+    /// The rest of the data of one record, for which the caller had no room.
     plain: Waiting,
     unsent: Waiting,
     /// The plain bytes whose records are in `unsent`.
@@ -113,11 +101,11 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn new(mut handshake: Handshake, limits: Limits) -> Result<Self, Error> {
+    pub fn new(mut connection: Connection, limits: Limits) -> Result<Self, Error> {
         let mut hello = Vec::new();
-        handshake.advance(&[], &mut hello)?;
+        connection.receive(&mut [], &mut hello, |_| {})?;
         Ok(Self {
-            phase: Phase::Handshake(Box::new(handshake)),
+            tls: Ok(connection),
             limits,
             peer_chain: Vec::new(),
             unread: Waiting::default(),
@@ -131,7 +119,7 @@ impl Stream {
     }
 
     pub fn is_handshaking(&self) -> bool {
-        matches!(self.phase, Phase::Handshake(_))
+        self.tls.as_ref().is_ok_and(|tls| tls.state().is_handshaking())
     }
 
     pub fn wants_write(&self) -> bool {
@@ -141,46 +129,26 @@ impl Stream {
     /// Give up the keys and all bytes, whose counts the panic may have left wrong.
     pub fn panicked(&mut self) {
         (self.unread, self.plain, self.unsent) = Default::default();
-        self.phase = Phase::Failed(Fault::Panic);
-    }
-
-    /// Give up the keys, behind an alert that tells the peer why. The handshake makes its own alerts.
-    fn fail(&mut self, fault: Fault) {
-        let alert = match fault {
-            Fault::Tls(Error::AlertReceived(_)) => None,
-            Fault::Tls(Error::DecryptError) => Some(AlertDescription::BadRecordMac),
-            Fault::Tls(Error::InvalidMessage(InvalidMessage::MessageTooLarge)) => {
-                Some(AlertDescription::RecordOverflow)
-            }
-            _ => Some(AlertDescription::UnexpectedMessage),
-        };
-        if let (Phase::Open(mut records), Some(alert)) =
-            (replace(&mut self.phase, Phase::Failed(fault)), alert)
-        {
-            self.unsent.bytes.extend(records.alert(alert));
-        }
+        self.tls = Err(Fault::Panic);
     }
 
     fn check(&self) -> Result<(), Stop> {
-        match &self.phase {
-            Phase::Failed(fault) => Err(Stop::Fault(fault.clone())),
-            _ => Ok(()),
-        }
+        self.tls.as_ref().map(drop).map_err(|fault| Stop::Fault(fault.clone()))
     }
 
     pub fn accepts(&mut self, hello: &[u8]) -> bool {
-        self.take_record(hello, &mut []) == Some((hello.len(), 0)) && self.has_hello()
+        self.take_record(&mut hello.to_vec(), &mut []) == Some((hello.len(), 0)) && self.has_hello()
     }
 
     /// Whether the first hello was enough, so that all further messages are encrypted.
     fn has_hello(&self) -> bool {
-        matches!(&self.phase, Phase::Handshake(tls) if tls.state().handshake_kind() == Some(HandshakeKind::Full))
+        self.tls.as_ref().is_ok_and(|tls| tls.state().handshake_kind() == Some(HandshakeKind::Full))
     }
 
     pub fn handshake(&mut self, mut socket: &TcpStream) -> Result<(), Stop> {
         while self.is_handshaking() {
-            let unread = take(&mut self.unread);
-            let taken = self.take_record(unread.get(), &mut []);
+            let mut unread = take(&mut self.unread);
+            let taken = self.take_record(unread.get_mut(), &mut []);
             self.unread = unread;
             if let Some((used, _)) = taken {
                 self.unread.skip(used);
@@ -188,7 +156,7 @@ impl Stream {
                 self.flush(socket)?;
                 let mut arrived = [0; 4096];
                 match socket.read(&mut arrived)? {
-                    0 => self.fail(Fault::CutHandshake),
+                    0 => self.tls = Err(Fault::CutHandshake),
                     size => self.unread.bytes.extend_from_slice(&arrived[..size]),
                 }
             }
@@ -199,8 +167,8 @@ impl Stream {
 
     /// Data comes before the end or the fault behind it, which the next call reports.
     pub fn receive(&mut self, socket: &TcpStream, out: &mut [u8], most: usize) -> Result<usize, Stop> {
-        let unread = take(&mut self.unread);
-        let (used, mut filled) = self.decrypt(unread.get(), out);
+        let mut unread = take(&mut self.unread);
+        let (used, mut filled) = self.decrypt(unread.get_mut(), out);
         self.unread = unread;
         self.unread.skip(used);
         if filled < out.len() && self.pending() == 0 {
@@ -238,14 +206,14 @@ impl Stream {
         self.ended = size == 0;
         self.earned_bytes = self.earned_bytes.saturating_sub(size);
         scratch[..start].copy_from_slice(partial);
-        let input = &scratch[..start + size];
+        let input = &mut scratch[..start + size];
         let (used, filled) = self.decrypt(input, out);
         self.unread = Waiting::of(input[used..].to_vec());
         Ok(filled)
     }
 
     /// Returns the bytes used of `input` and of `out`.
-    fn decrypt(&mut self, input: &[u8], out: &mut [u8]) -> (usize, usize) {
+    fn decrypt(&mut self, input: &mut [u8], out: &mut [u8]) -> (usize, usize) {
         let (mut used, mut filled) = (0, 0);
         while filled < out.len() {
             let size = self.plain.get().len().min(out.len() - filled);
@@ -253,7 +221,7 @@ impl Stream {
                 out[filled..filled + size].copy_from_slice(&self.plain.get()[..size]);
                 self.plain.skip(size);
                 filled += size;
-            } else if let Some((record, data)) = self.take_record(&input[used..], &mut out[filled..]) {
+            } else if let Some((record, data)) = self.take_record(&mut input[used..], &mut out[filled..]) {
                 (used, filled) = (used + record, filled + data);
             } else {
                 break;
@@ -264,45 +232,37 @@ impl Stream {
 
     /// Take the first record of `input`, and return its size and the bytes of data in `out`. None if it is
     /// partial, and after the end or a fault.
-    fn take_record(&mut self, input: &[u8], out: &mut [u8]) -> Option<(usize, usize)> {
-        if self.ended || self.check().is_err() {
+    fn take_record(&mut self, input: &mut [u8], out: &mut [u8]) -> Option<(usize, usize)> {
+        if self.ended || self.tls.is_err() {
             return None;
         }
-        let taken = match self.whole_record(input) {
-            Ok(None) => return None,
-            Ok(Some(size)) => self.open(&input[..size], out).map(|data| (size, data)),
-            Err(wrong) => Err(Fault::Tls(wrong.into())),
-        };
-        taken.map_err(|fault| self.fail(fault)).ok()
+        let (size, wrong) = self.first_record(input)?;
+        let taken = self.hand_over(&mut input[..size], out);
+        // rustls also sees a record with a wrong header, so that it can answer with its alert.
+        let taken = wrong.map_or(taken, |wrong| Err(Fault::Tls(wrong.into())));
+        if let Err(fault) = &taken {
+            (self.tls, self.plain, self.ended) = (Err(fault.clone()), Waiting::default(), false);
+        }
+        Some((size, taken.ok()?))
     }
 
-    fn open(&mut self, record: &[u8], out: &mut [u8]) -> Result<usize, Fault> {
-        let mut filled = 0;
+    /// Give rustls one record, and return the bytes of data in `out`.
+    fn hand_over(&mut self, record: &mut [u8], out: &mut [u8]) -> Result<usize, Fault> {
+        let tls = self.tls.as_mut().map_err(|fault| fault.clone())?;
+        let was_handshaking = tls.state().is_handshaking();
+        let (mut size, mut filled) = (0, 0);
         self.dataless_bytes += record.len();
-        match &mut self.phase {
-            Phase::Open(records) => {
-                let room = Records::room_for(record);
-                let mut aside = if room > out.len() { vec![0; room] } else { Vec::new() };
-                let opened = records.open(record, if aside.is_empty() { out } else { &mut aside });
-                let opened = opened.map_err(Fault::Tls)?;
-                let size = opened.unwrap_or(0);
-                self.ended = opened.is_none();
-                if aside.is_empty() {
-                    filled = size;
-                } else if size > 0 {
-                    aside.truncate(size);
-                    self.plain = Waiting::of(aside);
-                }
-                self.dataless_bytes =
-                    self.dataless_bytes.saturating_sub(self.limits.ciphertext_per_data * size);
-            }
-            Phase::Handshake(handshake) => {
-                handshake.advance(record, &mut self.unsent.bytes).map_err(Fault::Tls)?;
-                if !handshake.state().is_handshaking() {
-                    self.finish_handshake().map_err(Fault::Tls)?;
-                }
-            }
-            Phase::Failed(fault) => return Err(fault.clone()),
+        let deliver = |data: &[u8]| {
+            (size, filled) = (data.len(), data.len().min(out.len()));
+            out[..filled].copy_from_slice(&data[..filled]);
+            self.plain = Waiting::of(data[filled..].to_vec());
+            self.ended = data.is_empty();
+        };
+        tls.receive(record, &mut self.unsent.bytes, deliver).map_err(Fault::Tls)?;
+        self.dataless_bytes = self.dataless_bytes.saturating_sub(self.limits.ciphertext_per_data * size);
+        if was_handshaking && !tls.state().is_handshaking() {
+            self.peer_chain = tls.state().peer_certificates().unwrap_or_default().to_vec();
+            self.dataless_bytes = 0;
         }
         if self.dataless_bytes > self.limits.dataless_bytes_max {
             return Err(Fault::Dataless);
@@ -310,60 +270,63 @@ impl Stream {
         Ok(filled)
     }
 
-    fn finish_handshake(&mut self) -> Result<(), Error> {
-        if let Phase::Handshake(handshake) = replace(&mut self.phase, Phase::Failed(Fault::Panic)) {
-            self.peer_chain = handshake.state().peer_certificates().unwrap_or_default().to_vec();
-            self.phase = Phase::Open(handshake.finish(self.limits.records_per_key)?);
-            self.dataless_bytes = 0;
-        }
-        Ok(())
-    }
-
-    /// The size of the first record, once all of it is there. rustls does not authenticate the type and version
-    /// of the handshake's encrypted records, as OpenSSL does, so they are checked here.
-    fn whole_record(&self, input: &[u8]) -> Result<Option<usize>, InvalidMessage> {
-        let [kind, major, minor, high, low, ..] = *input else { return Ok(None) };
+    /// The size of the first record once it is whole. With a wrong header, what has arrived counts at once.
+    /// rustls does not authenticate the type and version of encrypted records, as OpenSSL does, so they are
+    /// checked here.
+    fn first_record(&self, input: &[u8]) -> Option<(usize, Option<InvalidMessage>)> {
+        let [kind, major, minor, high, low, ..] = *input else { return None };
         let size = usize::from(u16::from_be_bytes([high, low]));
-        let expected = match (kind, major, minor) {
-            (DATA, 3, 3) => true,
-            (CHANGE_CIPHER_SPEC, 3, 3) => self.is_handshaking() && size == 1,
-            (ALERT, 3, _) => self.is_handshaking() && size == 2,
-            (HANDSHAKE, 3, _) => self.is_handshaking() && !self.has_hello(),
+        let expected = match (kind.into(), major, minor) {
+            (ContentType::ApplicationData, 3, 3) => true,
+            (ContentType::ChangeCipherSpec, 3, 3) => self.is_handshaking() && size == 1,
+            (ContentType::Alert, 3, _) => self.is_handshaking() && size == 2,
+            (ContentType::Handshake, 3, _) => self.is_handshaking() && !self.has_hello(),
             _ => false,
         };
-        if !expected {
-            return Err(InvalidMessage::InvalidContentType);
-        }
-        if size > CIPHERTEXT_BYTES_MAX {
-            return Err(InvalidMessage::MessageTooLarge);
-        }
-        Ok(Some(HEADER_BYTES + size).filter(|&whole| whole <= input.len()))
+        let wrong = match size {
+            _ if !expected => Some(InvalidMessage::InvalidContentType),
+            0..=CIPHERTEXT_BYTES_MAX => None,
+            _ => Some(InvalidMessage::MessageTooLarge),
+        };
+        let whole = HEADER_BYTES + size;
+        (wrong.is_some() || whole <= input.len()).then_some((whole.min(input.len()), wrong))
     }
 
     /// `parts` have at most `CALL_BYTES_MAX` bytes. They are ignored while earlier ones are on their way.
-    pub fn send(&mut self, mut socket: &TcpStream, parts: &mut [&[u8]]) -> Result<usize, Stop> {
+    pub fn send(&mut self, socket: &TcpStream, parts: &[&[u8]]) -> Result<usize, Stop> {
         self.check()?;
         self.flush(socket)?;
-        if let (Phase::Open(records), 0) = (&mut self.phase, self.sending_bytes) {
-            let total = parts.iter().map(|part| part.len()).sum();
-            let mut data = Joined(parts);
-            SCRATCH.with_borrow_mut(|scratch| {
-                let mut made = 0;
-                for done in (0..total).step_by(DATA_BYTES_MAX) {
-                    let size = DATA_BYTES_MAX.min(total - done);
-                    made +=
-                        records.seal(&mut data, size, &mut scratch[made..]).expect("TLS 1.3 has key updates");
-                }
-                self.sending_bytes = total;
-                let sent = socket.write(&scratch[..made]);
-                self.unsent = Waiting::of(scratch[*sent.as_ref().unwrap_or(&0)..made].to_vec());
-                sent
-            })?;
+        if self.sending_bytes == 0 {
+            self.sending_bytes = parts.iter().map(|part| part.len()).sum();
+            self.write(socket, |tls, scratch| tls.send(parts, scratch))?;
         }
         if self.wants_write() {
             return Err(Stop::Blocked);
         }
         Ok(take(&mut self.sending_bytes))
+    }
+
+    /// Write the records that `make` puts into the scratch buffer, and keep what the socket does not take.
+    fn write(
+        &mut self,
+        mut socket: &TcpStream,
+        make: impl FnOnce(&mut Connection, &mut [u8]) -> Result<usize, Error>,
+    ) -> Result<(), Stop> {
+        let Ok(tls) = &mut self.tls else { return self.check() };
+        SCRATCH
+            .with_borrow_mut(|scratch| match make(tls, scratch) {
+                Ok(made) => {
+                    let sent = socket.write(&scratch[..made]);
+                    self.unsent = Waiting::of(scratch[*sent.as_ref().unwrap_or(&0)..made].to_vec());
+                    sent.map(drop).map_err(Stop::from)
+                }
+                Err(error) => Err(Stop::Fault(Fault::Tls(error))),
+            })
+            .inspect_err(|stop| {
+                if let Stop::Fault(fault) = stop {
+                    self.tls = Err(fault.clone());
+                }
+            })
     }
 
     pub fn flush(&mut self, mut socket: &TcpStream) -> Result<(), Stop> {
@@ -376,17 +339,18 @@ impl Stream {
 
     /// Behind unsent data nothing is said, because the peer would think that it has got everything.
     pub fn notify_close(&mut self, socket: &TcpStream) -> Result<(), Stop> {
-        if let (false, Phase::Open(records)) = (self.wants_write(), &mut self.phase) {
-            self.unsent.bytes.extend(records.alert(AlertDescription::CloseNotify));
-            self.flush(socket)?;
+        if self.wants_write() || self.is_handshaking() || self.tls.is_err() {
+            return Ok(());
         }
-        Ok(())
+        let written = self.write(socket, Connection::close);
+        self.tls = Err(Fault::Closed);
+        written
     }
 
     pub fn pending(&self) -> usize {
         let unread = self.unread.get();
-        let unannounced = if self.whole_record(unread) == Ok(None) { 0 } else { unread.len() };
-        self.plain.get().len() + unannounced + usize::from(self.ended || self.check().is_err())
+        let unannounced = if self.first_record(unread).is_some() { unread.len() } else { 0 };
+        self.plain.get().len() + unannounced + usize::from(self.ended || self.tls.is_err())
     }
 
     pub fn held(&self) -> usize {

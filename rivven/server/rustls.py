@@ -31,9 +31,6 @@ SEND_BYTES = 256 * 1024
 """Plain bytes encrypted in one call, unless the socket has room for more. A peer that does not read makes its
 connection hold that much."""
 
-RECORDS_PER_KEY = 1 << 24
-"""After this many records a connection changes its key, as AES-GCM requires (RFC 8446 5.5)."""
-
 _HEADER_BYTES = 5
 _HELLO_RECORDS = (b"\x16\x03\x01", b"\x16\x03\x03")
 _SERVER_NAME = 0
@@ -154,7 +151,6 @@ def new_session(sock: socket.socket, settings: TlsSettings) -> TlsSession:
         first_read_bytes=CIPHERTEXT_BYTES_AT_FIRST,
         dataless_bytes_max=DATALESS_BYTES_MAX,
         ciphertext_per_data=CIPHERTEXT_PER_DATA,
-        records_per_key=RECORDS_PER_KEY,
     )
 
 

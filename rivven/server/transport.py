@@ -42,6 +42,13 @@ UNTAKEN_BYTES_MAX = 2 * TLS_CHUNK_BYTES
 """The limit on unsent output, such as alerts and key updates, for a peer that does not read. It may include
 one chunk of data."""
 
+BYTES_PER_KEY = 1 << 38
+"""What a connection on `ssl` may send: 2^24 full records, below the limit of one AES-GCM key (RFC 8446 5.5).
+OpenSSL does not update the key and Python cannot ask it to, so the connection ends there."""
+
+WRITE_OVERHEAD_BYTES = 32
+"""Each write counts this much more, for the padded last block of AES and the block of the tag."""
+
 RECORD_BYTES = 16 * 1024
 """The most data in one TLS record."""
 
@@ -140,6 +147,7 @@ class TlsTransport:
         "_incoming",
         "_outgoing",
         "_scratch",
+        "_sent_bytes",
         "_tls",
         "_unsent",
         "socket",
@@ -170,6 +178,7 @@ class TlsTransport:
         self._chunk_bytes_max = chunk_bytes_max
         self._chunk_bytes = 0
         """Plain bytes of the chunk that is encrypted and not wholly sent."""
+        self._sent_bytes = 0
         self._dataless_bytes = 0
         """Ciphertext that no data accounts for."""
         self._earned_bytes = 0
@@ -245,7 +254,10 @@ class TlsTransport:
     def send(self, buffers: deque[memoryview]) -> int:
         """Send one chunk. After WouldBlock its plain bytes stay in `buffers` until all of it has left."""
         if not self._chunk_bytes:
+            if self._sent_bytes >= BYTES_PER_KEY:
+                raise _error("the connection has sent all that one key of TLS may protect")
             self._chunk_bytes = self._tls.write(_next_chunk(buffers, self._chunk_bytes_max))
+            self._sent_bytes += self._chunk_bytes + WRITE_OVERHEAD_BYTES
         self._push()
         sent, self._chunk_bytes = self._chunk_bytes, 0
         drop_sent(buffers, sent)

@@ -37,9 +37,9 @@ def wheel_problem() -> str | None:
     except ImportError as error:
         missing = isinstance(error, ModuleNotFoundError) and error.name == "rivven_raft"
         return f"the package rivven-raft {'is not installed' if missing else f'cannot be loaded: {error}'}"
-    return (
-        None if hasattr(rivven_raft, "TlsSettings") else "the package rivven-raft is too old to have rustls"
-    )
+    if not hasattr(rivven_raft, "RUSTLS_PROTECTS_RECORDS"):
+        return "the package rivven-raft is too old to leave the records of TLS to rustls; build it again"
+    return None
 
 
 def rustls_of(tls: TlsConfig, files: TlsFiles, where: str) -> Callable[[str], TlsSettings]:

@@ -8,12 +8,11 @@ import pytest
 
 from tests.seeds import seeds
 from tests.unit.server.tls_links import ENGINES, Link, Server
-from tests.unit.server.tls_records import DATA, HANDSHAKE, Client13
+from tests.unit.server.tls_records import ALERT, DATA, HANDSHAKE, Client13
 
 pytestmark = pytest.mark.cluster
 
 SEEDS = seeds(40)
-ALERT = 21
 SIZES = (1, 2, 100, 1024, 4091, 4096, 16383, 16384)
 
 
@@ -41,16 +40,15 @@ def usual_record(rng, client):
 
 
 def odd_record(rng, client):
-    """One that is encrypted as it should be, or not at all, and that TLS forbids or that ends the stream."""
+    """One that is encrypted as it should be, or not at all, and that TLS forbids or that ends the stream.
+    `test_rustls.py` has those that the libraries judge differently: odd alert levels and empty handshakes."""
     kind, content = rng.choice(
         [
             (ALERT, b"\x01\x00"),
             (ALERT, b"\x01\x5a"),
             (ALERT, bytes([2, rng.randrange(1, 90)])),
-            (ALERT, bytes([rng.choice((1, 2)), rng.choice((0, 10, 90, 100, 255))])),
+            (ALERT, bytes([rng.choice((1, 2)), rng.choice((0, 10, 100, 255))])),
             (ALERT, rng.randbytes(rng.choice((0, 1, 3)))),
-            (HANDSHAKE, b""),
-            (ALERT, bytes([rng.randrange(256), rng.choice((0, 90))])),
             (HANDSHAKE, b"\x18\x00\x00\x01\x07"),
             (HANDSHAKE, bytes([rng.randrange(24), 0, 0, 4]) + rng.randbytes(4)),
             (DATA, bytes(16385)),

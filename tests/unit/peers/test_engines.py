@@ -144,7 +144,7 @@ async def test_an_own_authority_and_an_old_wheel_take_ssl_and_say_so(nodes, tmp_
     one, two = (nodes.start(n, A, authority.issue(tmp_path, node_name(n))) for n in (1, 2))
     assert "between nodes runs on ssl: cluster.tls" in caplog.text
     four = nodes.start(4)
-    monkeypatch.delattr("rivven_raft.TlsSettings")
+    monkeypatch.delattr("rivven_raft.RUSTLS_PROTECTS_RECORDS")
     three = nodes.start(3)
     assert "between nodes runs on ssl: the package rivven-raft is too old" in caplog.text
     assert await one.ask(2) == await three.ask(4) == b"ping"

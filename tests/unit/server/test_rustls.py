@@ -2,6 +2,8 @@
 
 import contextlib
 import errno
+import math
+import os
 import select
 import shutil
 import socket
@@ -16,7 +18,7 @@ from rivven.server.transport import CIPHERTEXT_BYTES_AT_FIRST, DATALESS_BYTES_MA
 from rivven.tls import pki
 from rivven.tls.engines import rustls_pair
 from tests.unit.server.tls_links import ENGINES, Link, Server
-from tests.unit.server.tls_records import DATA, HANDSHAKE, Client13
+from tests.unit.server.tls_records import ALERT, DATA, HANDSHAKE, Client13
 
 rivven_raft = pytest.importorskip("rivven_raft")
 rustls = pytest.importorskip("rivven.server.rustls")
@@ -180,13 +182,87 @@ def test_data_may_not_interrupt_a_key_update(server, engine, cut):
         assert link.finish() == (b"one", "refused")
 
 
-def test_a_key_is_changed_when_it_has_sealed_its_records(server, link, monkeypatch):
-    monkeypatch.setattr(rustls, "RECORDS_PER_KEY", 3)
+def test_a_fragmented_key_update_survives_a_send_between_its_records(server, link):
+    client = server.hand_made(Client13, link)
+    link.sendall(client.record(HANDSHAKE, b"\x18\0"))
+    assert link.transport.send(deque([memoryview(b"answer")])) == 6
+    link.sendall(client.key_update(sent_before=2) + client.record(DATA, b"data"))
+    assert link.finish() == (b"data", "ended")
+
+
+@pytest.mark.parametrize(
+    ("kind", "content", "alert"),
+    [
+        (0, bytes([DATA]) * 16_385 + bytes(199), "RECORD_OVERFLOW"),  # 16,384 bytes of data, and padding
+        (DATA, bytes(16_385), "RECORD_OVERFLOW"),
+        (HANDSHAKE, b"\x18\0\0\1\2", "ILLEGAL_PARAMETER"),
+        (HANDSHAKE, b"\x18\0\0\2\0\0", "DECODE_ERROR"),
+        (HANDSHAKE, b"\x18\0\0\1\0" * 2, "UNEXPECTED_MESSAGE"),
+    ],
+    ids=["padded too far", "too long", "unknown request", "long key update", "two key updates"],
+)
+def test_rustls_refuses_a_forbidden_record_with_its_alert(server, link, kind, content, alert):
+    client = server.hand_made(Client13, link)
+    link.sendall(client.record(DATA, b"before") + client.record(kind, content))
+    assert (link.data, link.ending) == (b"before", "refused")
+    with pytest.raises(ssl.SSLError, match=alert):
+        client.read()
+
+
+@pytest.mark.parametrize(
+    ("kind", "content"),
+    [(HANDSHAKE, b""), (0, b""), (ALERT, b"\3\0"), (ALERT, b"\2\x5a")],
+    ids=["empty handshake", "only padding", "unknown alert level", "fatal user_canceled"],
+)
+def test_no_data_is_taken_behind_a_malformed_record(server, link, kind, content):
+    """rustls itself would keep each empty handshake record for the life of the connection."""
+    client = server.hand_made(Client13, link)
+    link.sendall(client.record(DATA, b"one") + client.record(kind, content) + client.record(DATA, b"two"))
+    assert (link.data, link.ending) == (b"one", "refused")
+
+
+def test_no_data_follows_close_notify(server, link):
     talk = link.connect(server.client_context())
-    for _ in range(10):
-        link.transport.send(deque([memoryview(b"data")]))
-    assert len(link.socket.recv(1000, socket.MSG_PEEK)) == 10 * (22 + 4) + 3 * (22 + 5)
-    assert talk.read() == b"data" * 10
+    link.transport.notify_close()
+    with pytest.raises(ssl.SSLError, match="SHUTDOWN"):
+        link.transport.send(deque([memoryview(b"late")]))
+    link.transport.notify_close()
+    assert len(link.socket.recv(1000, socket.MSG_PEEK)) == 22 + 2
+    assert talk.read() == b""
+
+
+def test_answers_may_follow_the_close_notify_of_the_peer(server, link):
+    client = server.hand_made(Client13, link)
+    link.sendall(client.record(DATA, b"ping") + client.record(ALERT, b"\1\0"))
+    assert (link.data, link.ending) == (b"ping", "ended")
+    link.transport.send(deque([memoryview(b"pong")]))
+    link.transport.notify_close()
+    assert (client.read(), client.read()) == (b"pong", b"")
+
+
+@pytest.mark.parametrize("sizes", [(1, 2, 3), (8, 40_000, 5, 9_000), (16_384, 1, 16_383), (100,) * 400])
+def test_buffers_are_sent_in_full_records(server, link, sizes):
+    talk, pieces = link.connect(server.client_context()), [os.urandom(size) for size in sizes]
+    assert link.transport.send(deque(map(memoryview, pieces))) == sum(sizes)
+    assert len(link.socket.recv(1 << 20, socket.MSG_PEEK)) == sum(sizes) + 22 * math.ceil(sum(sizes) / 16_384)
+    assert talk.read() == b"".join(pieces)
+
+
+def test_an_earlier_broker_may_name_the_key_limit_of_rustls_and_no_other(server, link):
+    limits = {"first_read_bytes": 1, "dataless_bytes_max": 1, "ciphertext_per_data": 1}
+    rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=1 << 24)
+    with pytest.raises(ValueError, match="rustls updates a key after"):
+        rivven_raft.TlsSession(link.socket, server.settings_for(""), **limits, records_per_key=3)
+
+
+def test_a_connection_on_ssl_ends_before_its_key_is_used_up(server, monkeypatch):
+    monkeypatch.setattr("rivven.server.transport.BYTES_PER_KEY", 3000)
+    with Link(server, "ssl") as link:
+        talk = link.connect(server.client_context())
+        with pytest.raises(ssl.SSLError, match="all that one key"):
+            for _ in range(4):
+                link.transport.send(deque([memoryview(bytes(990))]))
+        assert len(talk.read()) == 3 * 990
 
 
 def patiently(transport, call, *arguments):

@@ -80,9 +80,13 @@ def test_one_call_ends_however_much_there_is_without_data(meet: Meet[Client13]) 
     with sending(client.socket, flood):
         while _waiting(transport) < len(flood):
             time.sleep(0.001)
-        with pytest.raises(WouldBlock) as wait:
-            transport.receive_into(memoryview(bytearray(100)))
-        assert not wait.value.needs_write
+        if transport.engine == "rustls":  # It allows only 32 key updates in a row.
+            with pytest.raises(ssl.SSLError, match="the peer sends messages without data"):
+                transport.receive_into(memoryview(bytearray(100)))
+        else:
+            with pytest.raises(WouldBlock) as wait:
+                transport.receive_into(memoryview(bytearray(100)))
+            assert not wait.value.needs_write
         assert _waiting(transport) == len(flood) - CIPHERTEXT_BYTES_AT_FIRST, "the loop turns before the rest"
 
 

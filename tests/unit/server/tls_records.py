@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import hmac
 import socket
@@ -12,6 +13,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+ALERT = 21
 HANDSHAKE = 22
 DATA = 23
 
@@ -50,6 +52,13 @@ class _Client:
             if not line.startswith("#")
         }
         self._sequence = 0
+        self._tls, self._incoming = tls, incoming
+
+    def read(self) -> bytes:
+        """The server's next data, or nothing at its close_notify. An alert raises ssl.SSLError."""
+        with contextlib.suppress(BlockingIOError):
+            self._incoming.write(self.socket.recv(1 << 16))
+        return self._tls.read()
 
 
 class Client13(_Client):
@@ -67,9 +76,9 @@ class Client13(_Client):
         self._sequence += 1
         return head + self._key.encrypt(nonce, inner, head)
 
-    def key_update(self) -> bytes:
-        """One that asks for an answer; later records are under the new key."""
-        made = self.record(HANDSHAKE, b"\x18\x00\x00\x01\x01")
+    def key_update(self, sent_before: int = 0) -> bytes:
+        """One that asks for an answer, or its rest; later records are under the new key."""
+        made = self.record(HANDSHAKE, b"\x18\x00\x00\x01\x01"[sent_before:])
         self._secret = self._expand(b"traffic upd", self._hash().digest_size)
         self._take_keys()
         return made

@@ -6,7 +6,7 @@ import logging
 import os
 import subprocess
 import sys
-from types import ModuleType
+from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -89,7 +89,12 @@ def test_client_certificates_take_ssl(start, tmp_path, asked, setting, level):
 
 
 @pytest.mark.parametrize(
-    ("wheel", "why"), [(None, "is not installed"), (ModuleType("rivven_raft"), "is too old")]
+    ("wheel", "why"),
+    [
+        (None, "is not installed"),
+        (SimpleNamespace(), "is too old"),
+        (SimpleNamespace(TlsSettings=object, TlsSession=object), "is too old"),  # with its own record layer
+    ],
 )
 @pytest.mark.parametrize(("setting", "level"), [("auto", "INFO"), ("rustls", "WARNING")])
 def test_without_a_fit_wheel_ssl_runs(start, tmp_path, monkeypatch, wheel, why, setting, level):
