@@ -9,33 +9,26 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from rivven.api.data_rules.topic_rules import TopicRules
-from rivven.api.fetch import READ_COMMITTED
-from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.inheritances import Inheritances, joined
 from rivven.core.actions import WordError
-from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.rule_bodies import RecordShown, RulesTried, TrialRecord, TrialRequest, WriteShown
-from rivven.http.console.kafka import Kafka, checked, places_of, stored_topic
+from rivven.http.console.kafka import Kafka, stored_topic
+from rivven.http.mask_review import MaskReview
 from rivven.http.rule_review import is_imported
+from rivven.http.rule_sample import RecordSample
 from rivven.log.workers import WorkerPool
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.record import Record
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
 from rivven.rules.rule import DataRule
 from rivven.types import Operation, ResourceType
-
-SAMPLE_BYTES_MAX = 1 << 20
-"""The keys, values and headers of all records of one trial."""
-
-FETCHES_MAX = 32
-"""A trial looks no further for records, however many partitions the topic has."""
 
 
 class RuleTrial:
@@ -79,11 +72,13 @@ class RuleTrial:
             self._notes.append(f"{body.topic} has inherited these rules through a bridge: {names}")
         if rules.on_write and topic is not None and topic.topic_id in image.mirrors:
             self._notes.append(f"{body.topic} is a mirror, so it takes producers only after its promotion")
+        given = [Record(0, call.now_ms, *each.parts()) for each in body.records or ()]
+        here = [replace(rule, topics=(body.topic,)) for rule in covering]
+        self._notes += await MaskReview(self._kafka, self._workers, call).warnings(here, given)
         if body.records is None:
             due = self._not_yet_applied(masks, in_force)
             results = [await self._of_stored(rules, due, *each) for each in await self._newest()]
         else:
-            given = (Record(0, call.now_ms, *each.parts()) for each in body.records)
             results = [await self._of_given(rules, masks, each) for each in given]
         return RulesTried(
             rules=[rule.name for rule in covering],
@@ -153,47 +148,10 @@ class RuleTrial:
         return result
 
     async def _newest(self) -> list[tuple[int, Record]]:
-        """The last records of the first partitions that have any, each with its partition."""
-        kafka, call, limit = self._kafka, self._call, self._body.limit
-        places = places_of(kafka.topic(call, self._body.topic))
-        ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
-        starts = await kafka.offsets(call, ends, EARLIEST)
-        if len(starts) < len(places):
-            self._notes.append(f"{len(places) - len(starts)} partitions do not answer")
-        found: list[tuple[int, Record]] = []
-        room = SAMPLE_BYTES_MAX
-        for place in sorted(place for place in starts if starts[place] < ends[place])[:FETCHES_MAX]:
-            if not (wanted := limit - len(found)):
-                break
-            # Markers of transactions take offsets too.
-            data, aborted = await self._fetch(place[1], max(starts[place], ends[place] - 2 * wanted))
-            records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
-            if skipped:
-                self._notes.append(f"{skipped} records of partition {place[1]} are too large for a trial")
-            found += [(place[1], Record(*each)) for each in reversed(records)]
+        sample = RecordSample(self._kafka, self._workers, self._call, self._body.topic)
+        found = await sample.newest(self._body.limit)
+        self._notes += sample.notes
         return found
-
-    async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:
-        kind = m.FetchRequest
-        asked = kind.FetchPartition(
-            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES_MAX
-        )
-        topics = [kind.FetchTopic(topic=self._body.topic, partitions=[asked])]
-        request, leader = (
-            kind(isolation_level=READ_COMMITTED, topics=topics),
-            self._kafka.leader(self._stored, partition),
-        )
-        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
-        entry = response.responses[0].partitions[0]
-        if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
-            raise RivvenError(
-                "the partition has changed meanwhile; try again", ErrorCode.BROKER_NOT_AVAILABLE
-            )
-        aborted = [
-            (each.first_offset, each.producer_id) for each in checked(entry).aborted_transactions or ()
-        ]
-        assert not isinstance(entry.records, list)  # Only a writer makes lists.
-        return bytes(entry.records or b""), aborted
 
 
 async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None, Record | None]:

@@ -25,6 +25,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.output import warn
 from rivven_client.data_rules import lifting_text, replace_rules
+from rivven_client.failures import ClientFailed
 
 
 class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):
@@ -123,14 +124,30 @@ class RuleHandler(Handler):
             change.needs, change.note = "masks", shows[0]
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
-        rules = self._rules | {change.key.name: change.after for change in changes}
-        rules = {name: members for name, members in rules.items() if members}
+        rules = self._after(changes)
         documents = [{"name": name, **members} for name, members in rules.items()]
         lift = [change.key.name for change in changes if change.needs]  # --allow-delete masks was given.
         answer = replace_rules(self.site.api, documents, self._revision, lift, route=self._route)
         self._revision, self._rules = answer["revision"], rules
         for lifted in answer["lifted"]:
             warn(lifting_text(lifted, False))
-        for warning in answer["warnings"]:
-            if not warning.endswith(" yet"):  # A mask is made before its topic on purpose.
-                warn(warning)
+        _show_warnings(answer)
+
+    def review(self, changes: Sequence[PlannedChange]) -> None:
+        """A schema or a record may have come since the masks were applied, so unchanged ones count too."""
+        documents = [{"name": name, **members} for name, members in self._after(changes).items()]
+        if any(each["type"] == "MaskField" for each in documents):
+            try:
+                _show_warnings(replace_rules(self.site.api, documents, None, ["*"], True, self._route))
+            except ClientFailed as failure:  # A plan needs no right to change anything.
+                warn(f"the masks were not compared with their topics: {failure.reason}")
+
+    def _after(self, changes: Sequence[PlannedChange]) -> dict[str, Members]:
+        rules = self._rules | {change.key.name: change.after for change in changes}
+        return {name: members for name, members in rules.items() if members}
+
+
+def _show_warnings(answer: Members) -> None:
+    for warning in answer["warnings"]:
+        if not warning.endswith(" yet"):  # A mask is made before its topic on purpose.
+            warn(warning)

@@ -93,6 +93,10 @@ def apply_files(
             raise CommandFailed(reason, "nothing was changed", Exit.REFUSED)
         if not dry_run:
             runner.run()
+        for kind in dict.fromkeys(key.kind for key in plan.wanted):
+            changes = [change for change in plan.changes if change.key.kind == kind]
+            if dry_run or not changes:
+                plan.handlers[kind].review(changes)
     finally:
         if output != "table":
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]

@@ -189,6 +189,9 @@ class Handler(ABC):
     def make(self, changes: Sequence[PlannedChange]) -> None:
         """Make at most `together` changes, which have the same action."""
 
+    def review(self, changes: Sequence[PlannedChange]) -> None:  # noqa: B027 - few need it
+        """Show the warnings that `make` would, where it is not called. It changes nothing in the cluster."""
+
     def exported(self) -> list[Members]:
         return [{"name": key.name, **filled(members)} for key, members in sorted(self.present(None).items())]
 

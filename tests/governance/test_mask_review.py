@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 
 import pytest
+import yaml
 
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, record, user_with
-from tests.shipped.tenants import admin_of, make_tenant
+from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.unit.rules.harness import prefixed
 
 pytestmark = pytest.mark.slow
@@ -127,6 +128,27 @@ def test_the_caller_learns_no_name_that_it_may_not_read(broker, kafka, registry)
         f"its fields were not compared with {plain}: it has no schema, and you may not read its records",
         f"its fields were not compared with {framed}: you may not describe all of its schemas",
     ]
+
+
+def test_each_command_reports_a_mask_that_selects_nothing(broker, kafka, tmp_path):
+    topic, file = kafka.create_topic(), tmp_path / "rules.yaml"
+    kafka.produced(topic, b'{"credit_card": 1}')
+    file.write_text(yaml.safe_dump({"rules": [mask(topic, fields=["creditcard"])]}))
+    assert warnings(broker, mask(topic, fields=["creditcard"], key="clear"))
+    for words in (
+        ("rules", "test", "--topic", topic, "-f", file),
+        ("rules", "apply", "--dry-run", "-f", file),
+        ("apply", "--dry-run", "--allow-delete", "masks", "-f", file),
+        ("apply", "--allow-delete", "masks", "-f", file),
+        ("apply", "-f", file),
+        ("rules", "test", "--topic", topic),
+    ):
+        done = rivven_as(broker, None, *words)
+        assert done.returncode == 0, done.stderr
+        assert done.stderr.count("the field creditcard selects nothing") == 1, words
+        assert "the nearest name is credit_card" in done.stderr
+    done = rivven_as(broker, None, "rules", "test", "--topic", topic, "--value", '{"creditcard": 1}')
+    assert done.returncode == 0 and "selects nothing" not in done.stderr
 
 
 def test_a_namespace_is_compared_with_its_own_topics(broker, kafka, registry):

@@ -604,7 +604,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("records of a trial", "http.admin.rule_bodies:TRIAL_RECORDS_MAX", "422"),
         L(
             "stored records of a trial",
-            "http.rule_trial:SAMPLE_BYTES_MAX",
+            "http.rule_sample:SAMPLE_BYTES_MAX",
             "those that do not fit are left out",
             "bytes",
         ),

@@ -20,7 +20,7 @@ def routes(services: AdminServices, root: Explainer) -> list[Route]:
         if call.body.rules is not None:
             review = services.rule_review()
             candidate = await review.compiled([each.model_dump() for each in call.body.rules])
-            warnings = await review.warnings(call, metadata, candidate)
+            warnings = await review.warnings(call, metadata, candidate, trial=True)
         answer = await services.rule_trial(call, explainer).run(candidate)
         answer.notes += warnings
         return answer
