@@ -327,7 +327,7 @@ class Selection:
         pattern = cover.weak_pattern
         if cover.selected or cover.rest:
             pattern = cover.pattern
-        elif self._searches and "{" in pattern.replace(TOKEN_MASK, ""):  # It may show what `patterns` hide.
+        elif self._searches and "{" in pattern:  # A placeholder may show a part of what `patterns` hide.
             pattern = PLAIN_MASK
         if pattern != cover.weak_pattern:
             self.overruled.add(index)
