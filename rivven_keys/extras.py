@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Final
 
 PACKAGES: Final = {
@@ -35,15 +33,6 @@ CLIENT_PACKAGES: Final = {
 } | {extra: PACKAGES[extra] for extra in ("aws", "gcp", "pkcs11", "vault")}
 """What each extra of rivven-client installs."""
 
-_REGISTRY_MODULES: Final = (
-    "avro",
-    "fastavro",
-    "google.protobuf",
-    "google.type",
-    "grpc_tools",
-    "jsonschema_rs",
-)
-
 
 class MissingExtra(ModuleNotFoundError):
     """An optional package cannot be imported. The message ends with the command that installs it."""
@@ -53,7 +42,10 @@ def installer() -> list[str]:
     """The command that installs into the running Python. The environments of uv and pipx have no pip."""
     if find_spec("pip") is not None:
         return [sys.executable, "-m", "pip", "install"]
-    if shutil.which("uv"):
+    from importlib.metadata import distributions  # It is slow to import.
+
+    # The broker and the client both depend on msgspec, so its installer is the one that the user has.
+    if any((each.read_text("INSTALLER") or "").strip() == "uv" for each in distributions(name="msgspec")):
         return ["uv", "pip", "install", "--python", sys.executable]
     return ["pip3", "--python", sys.executable, "install"]
 
@@ -76,16 +68,3 @@ def importing(extra: str, packages: Mapping[str, tuple[str, ...]] = PACKAGES) ->
     except ImportError as error:
         reason = f"{error}; install the extra `{extra}`: {how_to_install(extra, packages)}"
         raise MissingExtra(reason, name=error.name) from None
-
-
-def has_registry_extra() -> bool:
-    """Whether schemas can be parsed. It imports nothing, because only worker processes need the libraries."""
-    return all(map(_is_installed, _REGISTRY_MODULES))
-
-
-def _is_installed(module: str) -> bool:
-    # find_spec would import the parent of a dotted name.
-    parent, _, child = module.partition(".")
-    if (spec := find_spec(parent)) is None:
-        return False
-    return not child or any(Path(folder, child).is_dir() for folder in spec.submodule_search_locations or ())

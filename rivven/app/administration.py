@@ -20,6 +20,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed, address_failure
 from rivven.core.private_files import PrivateFileError
+from rivven.core.registry_extra import has_registry_extra
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView, TenantServices
@@ -30,7 +31,7 @@ from rivven.rights.networks import AllowedNetworks
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain
-from rivven_keys.extras import has_registry_extra, how_to_install
+from rivven_keys.extras import how_to_install
 
 if TYPE_CHECKING:
     from rivven.backup.inspection import RemoteInspection

@@ -14,6 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from rivven.core.registry_extra import has_registry_extra
 from rivven_keys import extras
 from tests.architecture.source import ROOT
 from tests.cluster.machines import until
@@ -147,10 +148,14 @@ def test_a_missing_extra_prints_the_line_that_installs_it(project, tmp_path):
     assert not silent
 
 
-@pytest.mark.parametrize(("uv", "program"), [("/bin/uv", "uv pip install --python"), (None, "pip3 --python")])
-def test_the_line_does_not_call_a_pip_that_the_environment_lacks(monkeypatch, uv, program):
+@pytest.mark.parametrize(
+    ("installer", "program"), [("uv", "uv pip install --python"), ("pip", "pip3 --python")]
+)
+def test_the_line_does_not_call_a_pip_that_the_environment_lacks(monkeypatch, tmp_path, installer, program):
     monkeypatch.setitem(sys.modules, "pip", None)
-    monkeypatch.setattr("shutil.which", lambda _name: uv)
+    (tmp_path / "msgspec-1.dist-info").mkdir()
+    (tmp_path / "msgspec-1.dist-info/INSTALLER").write_text(installer)
+    monkeypatch.setattr(sys, "path", [str(tmp_path)])
     assert extras.how_to_install("vault").startswith(f"{program} {shlex.quote(sys.executable)} ")
 
 
@@ -202,4 +207,4 @@ def test_a_start_without_the_extra_announces_no_registry(tmp_path):
     assert "/registry" not in out and line in out
     assert "schema_registry.bind" in log and line in log
     assert "schema_registry" not in json.loads((tmp_path / "ready.json").read_text())
-    assert extras.has_registry_extra()
+    assert has_registry_extra()
