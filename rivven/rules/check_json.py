@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -13,7 +12,7 @@ from rivven.rules.selection import Selection, Selector
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.tags import ANY_NAME, places, pointer, tagged_fields
-from rivven.schemas.json.validation import BadPattern, PayloadValidator, broken_keywords
+from rivven.schemas.json.validation import PayloadValidator, broken_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
 
@@ -21,16 +20,10 @@ from rivven.schemas.shape import Shape
 class JsonChecker:
     def __init__(self, shape: Shape) -> None:
         text, references = shape.table
-        self._validator: PayloadValidator | None = None
-        with suppress(BadPattern):
-            self._validator = PayloadValidator(SchemaSource(JSON, text, tuple(map(tuple, references))))
+        self._validator = PayloadValidator(SchemaSource(JSON, text, tuple(map(tuple, references))))
 
     def check(self, payload: bytes) -> None:
         """Raises NotUnderstood, with the field and the keyword but nothing of the value."""
-        if self._validator is None:
-            raise NotUnderstood(
-                "its schema has a pattern with lookaround or a backreference, and checks run in linear time"
-            )
         misfit = self._validator.misfit(payload)
         if misfit is not None:
             raise NotUnderstood(misfit.problem, misfit.field)

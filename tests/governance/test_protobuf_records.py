@@ -66,6 +66,7 @@ def test_a_later_tag_masks_an_old_record_of_a_nested_message(broker):
             assert producer.flush(60) == 0
         assert errors == ["INVALID_RECORD", None]
         with RegistryHttp(broker) as registry:
+            registry.ask("PUT", f"/config/{topic}-value", {"compatibility": "NONE"})  # for the new package
             assert isinstance(registry.register(f"{topic}-value", SECOND, schemaType=PROTOBUF), int)
         assert first_value(broker, topic, None) == value
         order.payments[0].card.value, order.notes["n"] = "****1234", "ask ****"

@@ -246,6 +246,57 @@ def test_a_subject_that_only_another_context_has_is_found_without_it(http):
     assert http.read(f"/subjects/{name}/versions/1")["subject"] == name
 
 
+def test_a_guid_names_its_id_in_each_context(http):
+    context, schema = f".{fresh('c')}", unique("id")
+    number = http.register(fresh("s"), schema)
+    assert http.register(f":{context}:s", schema) == 1
+    guid = http.read(f"/schemas/ids/{number}")["guid"]
+    assert http.read(f"/schemas/guids/{guid}/ids") == [
+        {"context": ".", "id": number},
+        {"context": context, "id": 1},
+    ]
+    assert http.read(f"/schemas/guids/{uuid.uuid4()}/ids") == "E40403"
+
+
+def test_only_an_empty_context_is_deleted_and_its_ids_go_on(http):
+    context = f".{fresh('c')}"
+    http.register(f":{context}:s", '"int"')
+    http.ask("PUT", f"/config/:{context}:", {"compatibility": "NONE"})
+    for permanent in (False, True):
+        assert http.ask("DELETE", f"/contexts/{context}") == "E42211"
+        http.ask("DELETE", f"/subjects/:{context}:s", permanent=permanent)
+    http.ask("PUT", f"/mode/:{context}:", {"mode": "IMPORT"})
+    assert http.ask("DELETE", f"/contexts/{context}") is None
+    assert http.read(f"/config/:{context}:") == "E40408"
+    assert http.register(f":{context}:s", '"long"') == 2
+    assert http.ask("DELETE", "/contexts/:.:") == "E42208"
+
+
+def test_the_modes_within_a_context_are_deleted_recursively(http):
+    context, outside = f":.{fresh('c')}:", fresh("s")
+    for scope in (context, f"{context}s", outside):
+        http.ask("PUT", f"/mode/{scope}", {"mode": "READONLY"})
+    assert http.ask("DELETE", f"/mode/{context}", recursive=True) == {"mode": "READONLY"}
+    assert [http.read(f"/mode/{each}") for each in (f"{context}s", outside)] == [
+        "E40409",
+        {"mode": "READONLY"},
+    ]
+
+
+def test_versions_that_a_stricter_check_refuses_are_imported_and_registered_again(http):
+    subject, texts = fresh("s"), [f"package {name}; message A {{}}" for name in "abc"]
+    http.ask("PUT", f"/mode/{subject}", {"mode": "IMPORT"})
+    first = http.register(fresh("s"), unique("id")) + 1
+    for number, text in enumerate(texts[:2], first):
+        assert http.register(subject, text, schemaType="PROTOBUF", id=number) == number
+    http.ask("DELETE", f"/mode/{subject}")
+    assert [http.register(subject, text, schemaType="PROTOBUF") for text in texts] == [
+        first,
+        first + 1,
+        "E409",
+    ]
+
+
 def test_a_mode_of_null_removes_the_mode(http):
     path = f"/mode/{fresh('s')}"
     http.ask("PUT", path, {"mode": "READONLY"})

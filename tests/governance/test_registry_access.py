@@ -5,10 +5,13 @@ import socket
 import ssl
 
 import pytest
+from confluent_kafka import KafkaError, Producer
 from confluent_kafka.schema_registry import Schema, SchemaReference
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
+from rivven import __version__
+from rivven.api.cluster_ids import is_id_of
 from rivven.http.registry.catalogue import ROUTES
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
@@ -96,9 +99,11 @@ def test_a_subject_has_the_rights_of_its_topic(broker, http):
         guid = http.read(f"/schemas/ids/{hidden}")["guid"]
         for path in (
             *(f"/schemas/ids/{hidden}", f"/schemas/guids/{guid}", f"/subjects/{shared}/versions/2"),
+            f"/schemas/guids/{guid}/ids",
             *(f"/subjects/{secret}/versions/1", "/subjects/absent/versions/1", f"/config/{secret}"),
         ):
             assert writer.read(path) == "E40301", path
+        assert writer.ask("DELETE", "/contexts/.any") == "E40301"
         stolen = [{"name": "Inner", "subject": secret, "version": 1}]
         assert writer.register(f"{topic}-key", outer, references=stolen) == "E42201"
         assert writer.register(f"{topic}-key", '"string"') > 0
@@ -125,6 +130,36 @@ def test_changes_are_audited_and_questions_are_not(broker, http):
         ("delete", "success"),
     ]
     assert events[1]["details"]["id"] == number
+    http.ask("DELETE", f"/contexts/.{subject}")
+    events = wait_for(broker, lambda event: event.get("resource") == f"subject::.{subject}:", 2)
+    assert (events[1]["action"], events[1]["result"]) == ("delete", "success")
+
+
+def test_the_registry_names_the_cluster_id_of_its_namespace_and_its_version(broker):
+    tenant = make_tenant(broker, fresh("t").lower()[:20])
+    shown = set()
+    for account in (broker.admin, tenant.account()):
+        with RegistryHttp(broker, account) as http:
+            shown.add(http.read("/v1/metadata/id")["scope"]["clusters"]["kafka-cluster"])
+            assert http.read("/v1/metadata/version")["version"] == __version__
+    with admin_of(broker) as admin:
+        root = admin.api.get("/v1/cluster")["cluster_id"]
+    assert root in shown and len(shown) == 2 and all(is_id_of(root, each) for each in shown)
+
+
+def test_validate_checks_a_pattern_with_lookahead(broker, http):
+    topic, errors = fresh("t"), []
+    number = http.register(f"{topic}-value", '{"pattern": "^(?!-)[a-z-]+$"}', schemaType="JSON")
+    with admin_of(broker) as admin:
+        admin.create_topic(topic)
+        admin.apply_data_rules([{"name": "valid", "topics": [topic], "type": "Validate", "config": {}}])
+        producer = Producer(broker.connection().librdkafka())
+        for text in (b'"a-b"', b'"-b"'):
+            value = b"\0" + number.to_bytes(4) + text
+            producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error and error.code()))
+            producer.flush(60)
+        admin.apply_data_rules([])
+    assert errors == [None, KafkaError.INVALID_RECORD]
 
 
 def test_nothing_is_deleted_permanently_under_a_rule(broker, http):
@@ -163,11 +198,13 @@ def every_answer(http):
     """The answers of all routes, from a registry that gets one schema first."""
     http.register("orders-value", record("id"))
     values = {"subject": "orders-value", "version": "1", "id": "1", "resource": "r", "space": "-"}
+    values["context"] = ".secret"
     values["guid"] = http.read("/schemas/ids/1")["guid"]
     body = {"schema": record("id"), "compatibility": "FULL", "mode": "READWRITE"}
     return [
         http.ask(route.method, re.sub(r"\{(\w+)\}", lambda found: values[found[1]], route.path) or "/", body)
         for route in sorted(ROUTES, key=lambda route: route.method == "DELETE")
+        if route.path != "/v1/metadata/id"  # Each namespace has a cluster id of its own.
     ] + [http.read("/schemas/ids/2"), http.read("/subjects", deleted=True)]
 
 
@@ -225,6 +262,7 @@ def test_an_imported_topic_is_read_with_the_exporters_schemas_although_ids_colli
         assert "two" in http.read("/schemas/ids/2")["schema"]
         theirs = http.read("/contexts/.imported.theirs/schemas/ids/2")
         assert theirs == http.read(f"/schemas/guids/{guid}") and "Address" in theirs["schema"]
+        assert http.read(f"/schemas/guids/{guid}/ids") == [{"context": ".imported.theirs", "id": 2}]
         assert http.read("/subjects/theirs-value/versions/latest")["id"] == 2
         for path in ("/schemas/ids/3", "/contexts/.imported.theirs/schemas/ids/3"):
             assert http.read(path) == http.read(path, subject="theirs-value") == "E40403"

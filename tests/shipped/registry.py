@@ -30,6 +30,8 @@ class RegistryHttp(httpx.Client):
     def ask(self, method, path, body=None, **query):
         """The answer's JSON, or the `error_code` of a refusal as a text such as "E40401"."""
         answer = self.request(method, path, json=body, params=query)
+        if answer.status_code == 204:
+            return None
         assert answer.headers["content-type"] == "application/vnd.schemaregistry.v1+json"
         document = answer.json()
         if answer.status_code == 200:

@@ -76,7 +76,9 @@ class RegistryApplication:
         except Problem as problem:
             await _send_error(problem, send)
         else:
-            await _send(send, 200, answer.body, media_type, [("x-request-id", request_id)])
+            await _send(
+                send, 200 if answer.body else 204, answer.body, media_type, [("x-request-id", request_id)]
+            )
 
     async def _answer(self, scope: Scope, receive: Receive) -> tuple[Raw, str]:
         header = partial(header_values, scope["headers"])
@@ -99,17 +101,24 @@ class RegistryApplication:
         if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
             path = path.removeprefix(REGISTRY_ROOT)
         if within := _IN_CONTEXT.fullmatch(path):
-            name, path = _decoded(within[1]).strip(":").removeprefix("."), within[2]
-            context = name and f".{name}"
+            context, path = _context(_decoded(within[1])), within[2]
         for pattern, row, route in self._routes:
             if row.method == method and (found := pattern.fullmatch(path)):
                 parameters = {name: _decoded(value) for name, value in found.groupdict().items()}
+                if "context" in parameters:
+                    context = _context(parameters["context"])
                 if "subject" in parameters:
                     parameters["subject"] = in_context(context or "", parameters["subject"])
                 return row, route, parameters, context
         if allowed := sorted(row.method for pattern, row, _ in self._routes if pattern.fullmatch(path)):
             raise Problem(405, "HTTP 405 Method Not Allowed", headers=[("Allow", ", ".join(allowed))])
         raise Problem(404, "HTTP 404 Not Found")
+
+
+def _context(written: str) -> str:
+    """The name of a context, which clients write with or without its dot and colons."""
+    name = written.strip(":").removeprefix(".")
+    return name and f".{name}"
 
 
 def _for_the_gate(row: RegistryRoute) -> Route:
@@ -218,7 +227,8 @@ async def _send_error(problem: Problem, send: Send) -> None:
 async def _send(
     send: Send, status: int, body: bytes, media_type: str, more: Sequence[tuple[str, str]]
 ) -> None:
-    headers = [("content-type", media_type), ("content-length", str(len(body))), *more]
+    content = [("content-type", media_type), ("content-length", str(len(body)))]
+    headers = [*content, *more] if body else more
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": body})

@@ -14,7 +14,9 @@ from rivven.cluster.metadata.subject_records import (
     DeleteVersions,
     RegistryRefusal,
     SetSubjectMode,
+    split_subject,
 )
+from rivven.http.admin.routes import Raw
 from rivven.http.registry.contracts import Metadata, RuleSet
 from rivven.http.registry.request import RegistryRequest
 from rivven.types import Operation, ResourceType
@@ -52,6 +54,19 @@ async def delete(request: RegistryRequest) -> Any:
     numbers = await request.submit(DeleteVersions(request.subject, number, permanent))
     request.call.outcome = {"permanent": permanent, "versions": [str(each) for each in numbers[-20:]]}
     return numbers if number is None else numbers[0]
+
+
+async def delete_context(request: RegistryRequest) -> Any:
+    """Removes the settings and mode of an empty context. Its counter stays, so that no id is used again."""
+    request.check_name(request.named, scope=True)
+    if not request.context:
+        raise RegistryRefusal(42208, "The default context cannot be deleted")
+    if any(split_subject(subject)[0] == request.context for subject in request.own.subjects):
+        reason = f"The context '{request.context}' is not empty; delete its subjects permanently first"
+        raise RegistryRefusal(42211, reason)
+    await request.submit(ConfigureSubject(request.named, None))
+    await request.submit(SetSubjectMode(request.named, ""))
+    return Raw(b"")
 
 
 def _lacking(request: RegistryRequest, code: int, what: str) -> RegistryRefusal:
@@ -131,9 +146,21 @@ async def put_mode(request: RegistryRequest) -> Any:
 
 
 async def delete_mode(request: RegistryRequest) -> Any:
-    """The answer is the mode that was in force."""
-    inherited = request.own.mode(request.named)
+    """The answer is the mode that was in force. With `recursive`, a context's subjects lose theirs too."""
+    inherited, (context, name) = request.own.mode(request.named), split_subject(request.named)
+    below = [
+        scope
+        for scope, settings in (
+            request.own.settings.items() if request.flag("recursive") and not name else ()
+        )
+        if settings.mode and scope != request.named and split_subject(scope)[0] == context
+    ]
+    for subject in below:
+        request.require(Operation.ALTER_CONFIGS, subject)
+    request.call.outcome = {"subjects": len(below)} if below else {}
+    for subject in below:
+        await request.submit(SetSubjectMode(subject, ""))
     before = await request.submit(SetSubjectMode(request.named, ""))
-    if request.named and not before:
+    if request.named and not before and not below:
         raise RegistryRefusal(40401, f"Subject '{request.named}' not found.")
     return {"mode": before or inherited}

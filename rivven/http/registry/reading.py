@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
+from rivven import __version__
+from rivven.api.cluster_ids import shown_cluster_id
 from rivven.cluster.metadata.subject_index import SubjectIndex
 from rivven.cluster.metadata.subject_records import (
     RegistryRefusal,
@@ -67,6 +69,18 @@ async def nothing(request: RegistryRequest) -> Any:
 async def no_associations(request: RegistryRequest) -> Any:
     """Serializers ask for them first, and name the subject after the topic if there are none."""
     return []
+
+
+async def cluster_id(request: RegistryRequest) -> Any:
+    """The registry is part of the cluster, so both have the id that Kafka's clients see."""
+    shown = shown_cluster_id(request.backend.metadata.image.cluster_id, request.call.translation)
+    clusters = {"kafka-cluster": shown, "schema-registry-cluster": shown}
+    return {"id": "", "scope": {"path": [], "clusters": clusters}}
+
+
+async def server_version(request: RegistryRequest) -> Any:
+    """A build does not record its commit."""
+    return {"version": __version__, "commitId": "unknown"}
 
 
 async def schema_types(request: RegistryRequest) -> Any:
@@ -241,6 +255,21 @@ async def get_text_by_id(request: RegistryRequest) -> Any:
 async def get_by_guid(request: RegistryRequest) -> Any:
     index, schema = await _by_guid(request)
     return schema_members(schema) | {"schema": await formatted(request, index, schema)}
+
+
+async def ids_of_guid(request: RegistryRequest) -> Any:
+    """The id in each context where the caller may read the schema. An import counts as a context."""
+    guid, own = (await _by_guid(request))[1].guid.bytes, request.own
+    found = {
+        (each.context or ".", each.id)
+        for each in own.with_guid(guid)
+        if await request.reaches(own.uses(each))
+    }
+    for index in request.imports_with(guid=guid):
+        for each in index.with_guid(guid):
+            alias = request.import_of(index.uses(each)[0].subject)
+            found.add((each.context or f"{IMPORTED}{alias}", each.id))
+    return [{"context": context, "id": number} for context, number in sorted(found)]
 
 
 async def _uses(request: RegistryRequest) -> list[SubjectVersion]:

@@ -169,6 +169,10 @@ class SchemaComparison:
         if family != _family(reader):
             yield from self._other_kinds(writer, reader)
             return
+        if writer.implied and not reader.implied:
+            yield Breach(
+                "TYPE_NARROWED", "/type", f"the reader takes only {reader.kind}, the writer any type"
+            )
         yield from _bounds(family, written, read)
         if family == "combination":
             yield from self._combinations(writer, reader)
@@ -279,6 +283,12 @@ class SchemaComparison:
         required = set(read.get("required", ()))
         was_required = set(written.get("required", ()))
         self._step((len(old) + len(new) + len(required) + len(was_required)) // 8)
+        # Confluent's registry lets an open object require an unlisted name in place of a listed one.
+        replaces = _is_open(written) and _is_open(read) and not (was_required - required).isdisjoint(new)
+        for name in sorted(required - was_required - new.keys()):
+            if name in old or not replaces:
+                why = "only the reader requires this property"
+                yield Breach("REQUIRED_ATTRIBUTE_ADDED", f"/required/{name}", why)
         for name, schema in new.items():
             if name not in old:
                 yield from _under(f"properties/{name}", self._added(written, name, schema, name in required))
@@ -316,7 +326,9 @@ class SchemaComparison:
                 yield from self._covered(cover, schema, "PROPERTY_ADDED")
             if needed:
                 yield Breach("REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL", "", why_needed)
-        elif self._reader.of(schema).kind == "anything":
+        elif self._reader.of(schema).kind == "anything" and (
+            not needed or name in written.get("required", ())
+        ):
             return
         elif needed:
             yield Breach("REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", "", why_needed)

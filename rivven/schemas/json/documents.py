@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NoReturn, cast
 from urllib.parse import quote, unquote, urldefrag, urljoin
 
+import jsonschema_rs
 import msgspec
 
+from rivven.schemas.json.patterns import translated
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, SchemaSource
 
 Subschema = dict[str, Any] | bool
@@ -23,8 +25,15 @@ DRAFTS: Final = {
     2019: "https://json-schema.org/draft/2019-09/schema",
     2020: "https://json-schema.org/draft/2020-12/schema",
 }
+_LIBRARY_DRAFTS: Final = {
+    4: jsonschema_rs.Draft4,
+    6: jsonschema_rs.Draft6,
+    7: jsonschema_rs.Draft7,
+    2019: jsonschema_rs.Draft201909,
+    2020: jsonschema_rs.Draft202012,
+}
 _DRAFT: Final = re.compile(r"https?://json-schema\.org/draft[-/](0[467]|2019|2020)(?:-09|-12)?/schema#?")
-_HYPHEN_AT_A_CLASS: Final = re.compile(r"(\\[wdsWDS])-|\\.|(-)(?=\\[wdsWDS])", re.DOTALL)
+_VOCABULARY: Final = re.compile(r"https://json-schema\.org/draft/(2019|2020)-(?:09|12)/meta/[a-z-]+")
 _REFERRING: Final = ("$ref", "$dynamicRef", "$recursiveRef")
 _FOR_THE_VALUE: Final = frozenset(
     ("allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependencies", "dependentSchemas")
@@ -79,11 +88,23 @@ def _read(text: str, what: str) -> Subschema:
     return document
 
 
-def _plain_hyphens(pattern: str) -> str:
-    r"""Java and JavaScript read the hyphen in `[\w-.]` as itself. The library takes it for a wrong range."""
-    return _HYPHEN_AT_A_CLASS.sub(
-        lambda found: (found[1] or "") + r"\x2d" if found[1] or found[2] else found[0], pattern
-    )
+def _meta_schema(address: str) -> Subschema | None:
+    """The meta-schema of a draft or of one of its vocabularies, which the library has built in."""
+    named = _DRAFT.fullmatch(address) or _VOCABULARY.fullmatch(address)
+    if named is None:
+        return None
+    try:
+        number = int(named[1])
+        resources = [(BASE, {"$ref": DRAFTS[number]})]
+        registry = jsonschema_rs.Registry(resources, _LIBRARY_DRAFTS[number], retriever=_nothing)
+        return cast(Subschema, registry.resolver(BASE).lookup(address).contents)
+    except (ValueError, jsonschema_rs.ReferencingError):
+        return None
+
+
+def _nothing(address: str) -> NoReturn:
+    """Without a retriever of ours, the library would open the address."""
+    raise LookupError(address)
 
 
 def _joined(base: str, reference: str) -> tuple[str, str]:
@@ -105,6 +126,8 @@ class SchemaDocuments:
         self._places: dict[int, tuple[str, int]] = {}
         self._addressed: dict[tuple[str, str], Subschema] = {}
         self._targets: dict[int, list[Subschema]] = {}
+        self._pointed_into: set[int] = set()
+        self.meta_schemas: dict[str, Subschema] = {}
         draft = self.draft = self._add(self.root, BASE, 7)
         self._by_address = {_joined(BASE, name)[0]: each for name, each in self.references.items()}
         for address, document in self._by_address.items():
@@ -116,6 +139,14 @@ class SchemaDocuments:
         counted: dict[int, tuple[int, int]] = {}
         for schema in self.schemas:
             self._count_applied(schema, counted, 0)
+            self._translate_names(schema.get("patternProperties"))
+
+    def _translate_names(self, by_pattern: object) -> None:
+        """The library follows a `$ref` by the name as it is written, so a name on its way stays."""
+        if isinstance(by_pattern, dict) and id(by_pattern) not in self._pointed_into:
+            for pattern in list(by_pattern):
+                inner, name = by_pattern.pop(pattern), translated(pattern)
+                by_pattern[pattern if name in by_pattern else name] = inner
 
     def draft_of(self, schema: dict[str, Any]) -> int:
         return self._places[id(schema)][1]
@@ -156,7 +187,7 @@ class SchemaDocuments:
             draft = int(named[1]) if named else draft
             schema["$schema"] = DRAFTS[draft]
         if isinstance(schema.get("pattern"), str):
-            schema["pattern"] = _plain_hyphens(schema["pattern"])
+            schema["pattern"] = translated(schema["pattern"])
         own = schema.get("id" if draft == 4 else "$id")
         if isinstance(own, str) and (draft > 7 or "$ref" not in schema):
             base, anchor = _joined(base, own)
@@ -179,13 +210,23 @@ class SchemaDocuments:
         address, fragment = _joined(base, schema[keyword])
         found: Any = self._addressed.get((address, ""))
         if found is None:
-            found = self.registered(address)
+            try:
+                found = self.registered(address)
+            except InvalidSchema:
+                if named := _DRAFT.fullmatch(address):  # People also write it with the other URL scheme.
+                    address = DRAFTS[int(named[1])].removesuffix("#")
+                    schema[keyword] = f"{address}#{schema[keyword].partition('#')[2]}"
+                if (found := self.meta_schemas.get(address) or _meta_schema(address)) is None:
+                    raise
+                self.meta_schemas[address] = found
+                self._add(found, address, draft)
         if isinstance(found, dict):
             address, draft = self._places[id(found)]
         if fragment and not fragment.startswith("/"):
             found = self._addressed.get((address, fragment))
         else:
             for step in fragment.split("/")[1:]:
+                self._pointed_into.add(id(found))
                 if isinstance(found, list) and re.fullmatch("[0-9]{1,9}", step) and int(step) < len(found):
                     found = found[int(step)]
                 else:

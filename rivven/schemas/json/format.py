@@ -13,7 +13,7 @@ import msgspec
 from rivven.schemas.json.comparison import SchemaComparison
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.tags import tagged_fields
-from rivven.schemas.json.validation import BadPattern, PayloadValidator, read_payload
+from rivven.schemas.json.validation import PayloadValidator, read_payload
 from rivven.schemas.schema import InvalidValue, Parsed, SchemaSource
 from rivven.schemas.shape import Shape
 
@@ -21,13 +21,7 @@ from rivven.schemas.shape import Shape
 _DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
 
 
-@lru_cache(maxsize=8)
-def _validator(source: SchemaSource) -> PayloadValidator:
-    """The broker's rules never use this one, so it may backtrack."""
-    try:
-        return PayloadValidator(source)
-    except BadPattern:
-        return PayloadValidator(source, backtracking=True)
+_validator: Final = lru_cache(maxsize=8)(PayloadValidator)
 
 
 def parse(source: SchemaSource, normalize: bool) -> Parsed:

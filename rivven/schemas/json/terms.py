@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgspec
@@ -29,18 +29,37 @@ class SchemaTerm:
     parts: list[SchemaTerm] = field(default_factory=list)
     text: bytes = b""
     """Equal for the parts of a combination that are written alike."""
+    implied: bool = False
+    """The schema has keywords of this kind but no `type`, so it also takes every value of another kind."""
 
 
 class SchemaTerms:
     def __init__(self, documents: SchemaDocuments) -> None:
         self.documents = documents
         self._made = {id(True): SchemaTerm("anything"), id(False): SchemaTerm("nothing")}
+        self._typed: dict[tuple[SchemaTerm, str], SchemaTerm] = {}
 
     def of(self, schema: Subschema) -> SchemaTerm:
         if id(schema) not in self._made and isinstance(schema, dict):
             parts = self._parts(schema) or [SchemaTerm("anything", schema)]
-            self._made[id(schema)] = parts[0] if len(parts) == 1 else SchemaTerm("allOf", schema, parts)
+            self._made[id(schema)] = (
+                parts[0] if len(parts) == 1 else SchemaTerm("allOf", schema, self._together(parts))
+            )
         return self._made[id(schema)]
+
+    def _together(self, parts: list[SchemaTerm]) -> list[SchemaTerm]:
+        """The parts of an `allOf`, where the `type` of one holds for the others too."""
+        for kind in {part.kind for part in parts if part.kind in _IMPLYING and not part.implied}:
+            parts = [self._with_type(part, kind) for part in parts]
+        return parts
+
+    def _with_type(self, term: SchemaTerm, kind: str) -> SchemaTerm:
+        if not term.parts and not (term.implied and term.kind == kind):
+            return term
+        if (term, kind) not in self._typed:
+            parts = [self._with_type(part, kind) for part in term.parts]
+            self._typed[term, kind] = replace(term, parts=parts, implied=False)
+        return self._typed[term, kind]
 
     def _parts(self, schema: dict[str, Any]) -> list[SchemaTerm]:
         parts = [self.of(target) for target in self.documents.targets(schema)]
@@ -48,9 +67,9 @@ class SchemaTerms:
             return parts[:1]  # These drafts ignore what stands beside a reference.
         if "enum" in schema or "const" in schema:
             parts.append(SchemaTerm("enum", schema))
-        parts += [
-            SchemaTerm(kind, schema, self._distinct(schema[kind])) for kind in COMBINATIONS if kind in schema
-        ]
+        for kind in filter(schema.__contains__, COMBINATIONS):
+            inner = self._distinct(schema[kind])
+            parts.append(SchemaTerm(kind, schema, self._together(inner) if kind == "allOf" else inner))
         parts += [SchemaTerm(kind, schema) for kind in ("not", "if") if kind in schema]
         types = schema.get("type")
         if isinstance(types, list):
@@ -59,7 +78,9 @@ class SchemaTerms:
             parts.append(SchemaTerm(types, schema))
         else:
             parts += [
-                SchemaTerm(kind, schema) for kind, words in _IMPLYING.items() if not words.isdisjoint(schema)
+                SchemaTerm(kind, schema, implied=True)
+                for kind, words in _IMPLYING.items()
+                if not words.isdisjoint(schema)
             ]
         return parts
 

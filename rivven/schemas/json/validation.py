@@ -15,6 +15,8 @@ from rivven.schemas.json.tags import ANY_NAME, below, pointer
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue, SchemaSource
 
 PATTERNS_MAX: Final = 1_000
+BACKTRACKS_MAX: Final = 1_000_000
+"""How often one pattern may backtrack on one text."""
 _PATTERN_BYTES_MAX: Final = 32 * 1024 * 1024
 _PATTERNS_BYTES_MAX: Final = 128 * 1024 * 1024
 _EXPLAINED_STEPS_MAX: Final = 20_000
@@ -82,8 +84,9 @@ def pattern_engine(
 ) -> jsonschema_rs.RegexOptions | jsonschema_rs.FancyRegexOptions:
     """An engine with the memory that each of `count` patterns may take. Lookaround needs backtracking."""
     size = min(_PATTERN_BYTES_MAX, _PATTERNS_BYTES_MAX // max(count, 1))
-    engine = jsonschema_rs.FancyRegexOptions if backtracking else jsonschema_rs.RegexOptions
-    return engine(size_limit=size, dfa_size_limit=size // 16)
+    if backtracking:
+        return jsonschema_rs.FancyRegexOptions(BACKTRACKS_MAX, size_limit=size, dfa_size_limit=size // 16)
+    return jsonschema_rs.RegexOptions(size_limit=size, dfa_size_limit=size // 16)
 
 
 def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
@@ -108,10 +111,14 @@ def _compiled(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.V
             patterns.update(each["patternProperties"])
     if len(patterns) > PATTERNS_MAX:
         raise InvalidSchema(f"the schema has more than {PATTERNS_MAX} patterns")
+    meta_schemas = list(documents.meta_schemas.items())
     try:
         return _VALIDATORS[documents.draft](
             documents.root,
             retriever=documents.registered,
+            registry=jsonschema_rs.Registry(meta_schemas, retriever=documents.registered)
+            if meta_schemas
+            else None,
             base_uri=BASE,
             pattern_options=pattern_engine(len(patterns), backtracking=backtracking),
         )
@@ -128,7 +135,9 @@ def _compiled(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.V
 def broken_keywords(schema: dict[str, Any], draft: int, value: Any) -> list[str]:
     """The keywords that `value` breaks in a schema without subschemas."""
     try:
-        validator = _VALIDATORS[draft](schema, pattern_options=pattern_engine(), offline=True)
+        validator = _VALIDATORS[draft](
+            schema, pattern_options=pattern_engine(backtracking=True), offline=True
+        )
     except jsonschema_rs.ValidationError:  # It stands under a keyword that its draft ignores.
         return []
     return [error.kind.name for error in validator.iter_errors(value)]
@@ -144,9 +153,12 @@ class Misfit(NamedTuple):
 class PayloadValidator:
     """A compiled schema. Raises InvalidSchema."""
 
-    def __init__(self, source: SchemaSource, *, backtracking: bool = False) -> None:
+    def __init__(self, source: SchemaSource) -> None:
         self.documents = SchemaDocuments(source)
-        self._validator = _compiled(self.documents, backtracking)
+        try:
+            self._validator = _compiled(self.documents, backtracking=False)
+        except BadPattern:
+            self._validator = _compiled(self.documents, backtracking=True)
         self._has_alternatives = any("anyOf" in each or "oneOf" in each for each in self.documents.schemas)
         self._declared = {
             name
@@ -214,6 +226,8 @@ class PayloadValidator:
             what = "it is required, but missing"
         elif isinstance(kind, kinds.AdditionalProperties | kinds.UnevaluatedProperties) and kind.unexpected:
             path.append(kind.unexpected[0] if _LIKE_A_FIELD.fullmatch(kind.unexpected[0]) else "*")
+        elif isinstance(kind, kinds.BacktrackLimitExceeded):
+            what = f"the schema's pattern needs more than {BACKTRACKS_MAX} steps of backtracking for it"
         elif isinstance(kind, kinds.Type):
             what += f", which is {' or '.join(kind.types)}"
         return Misfit(what, pointer(tuple(path))[:300])

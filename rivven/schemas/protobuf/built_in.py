@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import cache
 from importlib import import_module
+from importlib.resources import files
+from importlib.util import find_spec
 from typing import Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
@@ -20,7 +22,11 @@ _NAMES: Final = {
 }
 GOOGLE_FILES: Final = frozenset(
     f"google/{folder}/{name}.proto" for folder, names in _NAMES.items() for name in names.split()
-)
+) | {
+    f"google/protobuf/{name}.proto"
+    for name in ("json_options", "json_enumvalue_options")
+    if find_spec(f"google.protobuf.{name}_pb2")  # Only newer versions of the library have them.
+}
 
 CONFLUENT_FILES: Final = {
     META_FILE: """
@@ -50,6 +56,18 @@ CONFLUENT_FILES: Final = {
     # Confluent's Python client has this second name for the file.
     "confluent/types/decimal.proto": 'syntax = "proto3"; import public "confluent/type/decimal.proto";',
 }
+
+
+@cache
+def compiler_files() -> dict[str, str]:
+    """The other texts that come with the compiler, such as the features of each language, by their names."""
+    root = files("grpc_tools") / "_proto"
+    return {
+        name: file.read_text("utf-8")
+        for folder in ("google/protobuf", "google/protobuf/compiler")
+        for file in (root / folder).iterdir()
+        if (name := f"{folder}/{file.name}").endswith(".proto") and name not in GOOGLE_FILES
+    }
 
 
 @cache

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
 
 from rivven.schemas.protobuf.files import ProtoFiles
@@ -36,15 +37,30 @@ class _Declared(NamedTuple):
     """The name of the message without its package."""
     message: DescriptorProto
     file: FileDescriptorProto
+    resolved: Descriptor
+    """The library's view of the message, with the features that it inherits in an edition."""
+
+    def fields(self) -> dict[int, FieldDescriptorProto]:
+        """By number. An edition's required and delimited fields look like those of proto2."""
+        fields = {}
+        for written in self.message.field:
+            field = fields[written.number] = _Field()
+            field.CopyFrom(written)
+            resolved = self.resolved.fields_by_number[field.number]
+            if resolved.is_required:
+                field.label = _Field.LABEL_REQUIRED
+            if resolved.type == _Field.TYPE_GROUP:
+                field.type = _Field.TYPE_GROUP
+        return fields
 
     def oneof_of(self, field: FieldDescriptorProto) -> str | None:
         real = field.HasField("oneof_index") and not field.proto3_optional
         return self.message.oneof_decl[field.oneof_index].name if real else None
 
     def label_of(self, field: FieldDescriptorProto) -> str | None:
-        """The label that the text spells out, if any."""
-        spelled = self.file.syntax in ("", "proto2") and self.oneof_of(field) is None
-        if spelled or field.proto3_optional or field.label != _Field.LABEL_OPTIONAL:
+        """The label that proto2 would spell out. A oneof's member and a field without presence have none."""
+        optional = self.resolved.fields_by_number[field.number].has_presence and self.oneof_of(field) is None
+        if optional or field.label != _Field.LABEL_OPTIONAL:
             return _Field.Label.Name(field.label).removeprefix("LABEL_").lower()
         return None
 
@@ -53,19 +69,20 @@ def differences(reader: ProtoFiles, writer: ProtoFiles) -> list[str]:
     return list(_ProtoComparison(reader, writer).problems())
 
 
-def _declared(
-    file: FileDescriptorProto, messages: Iterable[DescriptorProto], outer: str
-) -> Iterator[_Declared]:
-    for message in messages:
-        yield _Declared(outer + message.name, message, file)
-        yield from _declared(file, message.nested_type, f"{outer}{message.name}.")
-
-
 def _by_full_name(files: ProtoFiles) -> dict[str, _Declared]:
+    def declared(
+        file: FileDescriptorProto, messages: Iterable[DescriptorProto], outer: str
+    ) -> Iterator[_Declared]:
+        for message in messages:
+            path = outer + message.name
+            resolved = files.pool.FindMessageTypeByName(f"{file.package}.{path}".removeprefix("."))
+            yield _Declared(path, message, file, resolved)
+            yield from declared(file, message.nested_type, f"{path}.")
+
     return {
-        f".{file.package}.{each.path}" if file.package else f".{each.path}": each
+        f".{each.resolved.full_name}": each
         for file in (*files.imported, files.own)
-        for each in _declared(file, file.message_type, "")
+        for each in declared(file, file.message_type, "")
     }
 
 
@@ -83,6 +100,9 @@ class _ProtoComparison:
         self._seen: set[tuple[int, int]] = set()
 
     def problems(self) -> Iterator[str]:
+        if self._reader.package != self._writer.package:
+            was, now = (repr(each.package) for each in (self._writer, self._reader))
+            yield f"PACKAGE_CHANGED at #/: the package is {was} for the writer and {now} for the reader"
         read = {each.path: each for each in self._read.values() if each.file is self._reader}
         for old in self._written.values():
             if old.file is not self._writer or old.message.options.map_entry:
@@ -101,8 +121,12 @@ class _ProtoComparison:
             self._pairs.append((new, old))
 
     def _fields(self, new: _Declared, old: _Declared) -> Iterator[str]:
-        after, before = ({field.number: field for field in each.message.field} for each in (new, old))
-        oneofs = {new.oneof_of(field) for field in after.values()} - {None}
+        after, before = new.fields(), old.fields()
+        # A oneof of the writer lives on under its name, or where one of its members is in a oneof.
+        oneofs = {new.oneof_of(field) for field in after.values()}
+        oneofs |= {
+            old.oneof_of(before[number]) for number in before.keys() & after if new.oneof_of(after[number])
+        }
         for number in sorted(after.keys() | before.keys()):
             now, was = after.get(number), before.get(number)
             found: list[tuple[str, str]] = []
@@ -118,11 +142,14 @@ class _ProtoComparison:
                 if not found and numeric and None not in labels and labels[0] != labels[1]:
                     how = f"is {labels[1]} for the writer and {labels[0]} for the reader"
                     found.append(("FIELD_NUMERIC_LABEL_CHANGED", how))
+                elif now.label == _Field.LABEL_REQUIRED != was.label:
+                    found.append(("REQUIRED_FIELD_ADDED", "is required by the reader, and not by the writer"))
             elif was.label == _Field.LABEL_REQUIRED:
                 found.append(("REQUIRED_FIELD_REMOVED", "is required by the writer, and the reader lacks it"))
-            oneof = None if was is None else old.oneof_of(was)
-            if oneof in oneofs and (now is None or new.oneof_of(now) != oneof):
-                found.append(("ONEOF_FIELD_REMOVED", f"is missing from the reader's oneof {oneof}"))
+            elif (oneof := old.oneof_of(was)) and oneof in oneofs:
+                found.append(
+                    ("ONEOF_FIELD_REMOVED", f"of the writer's oneof {oneof} is missing from the reader")
+                )
             for rule, how in found:
                 yield _problem(
                     rule, new, number, f"the field {new.path}.{(now or before[number]).name} {how}"
@@ -135,6 +162,10 @@ class _ProtoComparison:
         if now.type not in _NAMED and was.type not in _NAMED:
             if _ALIKE[now.type] != _ALIKE[was.type]:
                 yield "FIELD_SCALAR_KIND_CHANGED", how
+            return
+        if {now.type, was.type} == set(_NAMED):
+            side = "reader" if now.type == _Field.TYPE_GROUP else "writer"
+            yield "FIELD_KIND_CHANGED", f"has the delimited encoding of a group only for the {side}"
             return
         if now.type != was.type:
             yield "FIELD_KIND_CHANGED", how
@@ -154,20 +185,15 @@ class _ProtoComparison:
     def _oneofs(new: _Declared, old: _Declared) -> Iterator[str]:
         """Fields that the writer may set together must not exclude each other for the reader."""
         before = {field.number: field for field in old.message.field}
-        moved: dict[str, list[str]] = {}
-        existing = set()
+        # For each oneof of the reader, one member from each oneof or lone field of the writer.
+        origins: dict[str, dict[str | int, str]] = {}
         for field in new.message.field:
             if (oneof := new.oneof_of(field)) and field.number in before:
-                if old.oneof_of(before[field.number]) is None:
-                    moved.setdefault(oneof, []).append(field.name)
-                else:
-                    existing.add(oneof)
-        for oneof, names in moved.items():
+                origin = old.oneof_of(before[field.number]) or field.number
+                origins.setdefault(oneof, {}).setdefault(origin, field.name)
+        for oneof, names in origins.items():
             if len(names) > 1:
-                how = (
-                    f"the writer may set {' and '.join(names)} together, and the reader has them in one oneof"
-                )
-                yield _problem("MULTIPLE_FIELDS_MOVED_TO_ONEOF", new, oneof, how)
-            elif oneof in existing:
-                how = f"the writer may set {names[0]} beside the other fields of the reader's oneof {oneof}"
-                yield _problem("FIELD_MOVED_TO_EXISTING_ONEOF", new, oneof, how)
+                several = sum(isinstance(origin, int) for origin in names) > 1
+                rule = "MULTIPLE_FIELDS_MOVED_TO_ONEOF" if several else "FIELD_MOVED_TO_EXISTING_ONEOF"
+                how = f"the writer may set {' and '.join(names.values())} together"
+                yield _problem(rule, new, oneof, f"{how}, and the reader has them in one oneof")

@@ -18,7 +18,13 @@ from typing import Final
 import grpc_tools  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-from rivven.schemas.protobuf.built_in import CONFLUENT_FILES, GOOGLE_FILES, META_FILE, google_file
+from rivven.schemas.protobuf.built_in import (
+    CONFLUENT_FILES,
+    GOOGLE_FILES,
+    META_FILE,
+    compiler_files,
+    google_file,
+)
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 
 COMPILER_SECONDS_MAX: Final = 5
@@ -58,6 +64,7 @@ _MAP_ENTRY: Final = "rivven_map_entry"
 def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProto]:
     """The descriptors of the text of this name, which comes last, and of all that it imports."""
     names = [name]
+    texts = {**compiler_files(), **texts}  # A reference of the same name comes first.
     google: dict[str, FileDescriptorProto] = {}
 
     def stand_in(imported: str) -> str:
@@ -88,6 +95,7 @@ def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProt
         _check_names(file.message_type, len(file.package))
         file.name = named(file.name)
         file.dependency[:] = [named(each) for each in file.dependency]
+        file.option_dependency[:] = [named(each) for each in file.option_dependency]
         for message in messages_in(file.message_type):
             if _MAP_ENTRY in message.reserved_name:
                 _make_map_entry(message)

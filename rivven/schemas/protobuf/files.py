@@ -79,7 +79,7 @@ def _as_text(text: str, known: Mapping[str, str]) -> str:
 
     @cache
     def pool() -> DescriptorPool:
-        imports = "".join(f"import {quoted(each)};" for each in file.dependency)
+        imports = "".join(f"import {quoted(each)};" for each in (*file.dependency, *file.option_dependency))
         found = _pool_of(compile_file(_OWN, {**known, _OWN: imports})[:-1] if imports else [])
         if file.extension or any(each.extension for each in messages_in(file.message_type)):
             file.name = _OWN

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import base64
-from typing import Any
+import re
+from typing import Any, Final
 
 from rivven.schemas.protobuf.compatibility import differences
 from rivven.schemas.protobuf.files import load, refusing
@@ -13,17 +14,21 @@ from rivven.schemas.protobuf.values import decoded, encoded
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, Parsed, SchemaSource
 from rivven.schemas.shape import Shape
 
+# The identities of stored schemas were made without these lines, and must stay.
+_OPTION_IMPORTS: Final = re.compile(r"\n(?:import option .*\n)+")
+
 
 def parse(source: SchemaSource, normalize: bool) -> Parsed:
     """The identity is printed from the descriptor, so layout, comments and base64 make no difference."""
     files = load(source)
     with refusing():
-        identity = printed(files.own, lambda: files.pool, normalize)
+        text = printed(files.own, lambda: files.pool, normalize)
+    identity = _OPTION_IMPORTS.sub("", text)
     if files.was_text and not normalize:
         return Parsed(source.text, identity)
-    if len(identity.encode()) > SCHEMA_BYTES_MAX:
+    if len(text.encode()) > SCHEMA_BYTES_MAX:
         raise InvalidSchema(f"printed as text, the schema has more than {SCHEMA_BYTES_MAX} bytes")
-    return Parsed(identity, identity)
+    return Parsed(text, identity)
 
 
 def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool) -> list[str]:

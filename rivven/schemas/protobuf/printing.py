@@ -95,6 +95,7 @@ class _ProtoPrinter:
         return _parts(
             head,
             self._sorted(imports, str),
+            self._sorted([f"import option {quoted(name)};" for name in file.option_dependency], str),
             self._statements(file.options),
             extensions if scope.has_entries else [],
             self._types(scope, file.enum_type),

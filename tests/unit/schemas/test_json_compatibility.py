@@ -59,11 +59,17 @@ WIDENINGS = [
     (TEXT | {"enum": ["a"]}, TEXT | {"enum": ["a", "b"]}, "ENUM_ARRAY_NARROWED"),
     (TEXT | {"enum": ["a"]}, TEXT, "TYPE_CHANGED"),
     (opened(["a"], a=TEXT), opened(a=TEXT), "REQUIRED_ATTRIBUTE_ADDED"),
+    (opened(["a"]), opened(), "REQUIRED_ATTRIBUTE_ADDED"),
+    (opened(["a"]), opened(a={}), "REQUIRED_ATTRIBUTE_ADDED"),
+    (opened(["a"], a={}), opened(), "REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL"),
+    (TEXT | {"maxLength": 3}, {"maxLength": 3}, "TYPE_NARROWED"),
+    (opened(a=row(TEXT)), opened(a={"items": [TEXT]}), "TYPE_NARROWED"),
+    (opened(a=TEXT), {"properties": {"a": TEXT}}, "TYPE_NARROWED"),
     (opened(a=TEXT), opened(), "OPTIONAL_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL"),
     (opened(["a"], a=TEXT), opened(), "REQUIRED_PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL"),
     (closed(), closed(a=TEXT), "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL"),
     (closed(), opened(), "ADDITIONAL_PROPERTIES_REMOVED"),
-    ({"additionalProperties": TEXT}, opened(), "ADDITIONAL_PROPERTIES_NARROWED"),
+    (opened() | {"additionalProperties": TEXT}, opened(), "ADDITIONAL_PROPERTIES_NARROWED"),
     (
         opened(n1=INTEGER) | {"patternProperties": {"^n": NUMBER}},
         opened() | {"patternProperties": {"^n": NUMBER}},
@@ -71,11 +77,11 @@ WIDENINGS = [
     ),
     ({"maxProperties": 1}, {"maxProperties": 2}, "MAX_PROPERTIES_DECREASED"),
     ({"dependencies": {"a": ["b", "c"]}}, {"dependencies": {"a": ["b"]}}, "DEPENDENCY_ARRAY_EXTENDED"),
-    (DRAFT_2020 | {"dependentRequired": {"a": ["b"]}}, opened(), "DEPENDENCY_ARRAY_ADDED"),
-    ({"dependencies": {"a": opened()}}, opened(), "DEPENDENCY_SCHEMA_ADDED"),
+    (DRAFT_2020 | opened() | {"dependentRequired": {"a": ["b"]}}, opened(), "DEPENDENCY_ARRAY_ADDED"),
+    (opened() | {"dependencies": {"a": opened()}}, opened(), "DEPENDENCY_SCHEMA_ADDED"),
     ({"contains": TEXT, "minContains": 2}, {"contains": TEXT, "minContains": 1}, "MIN_CONTAINS_INCREASED"),
-    ({"items": TEXT}, {"type": "array"}, "SCHEMA_ADDED"),
-    ({"uniqueItems": True}, {"type": "array"}, "UNIQUE_ITEMS_ADDED"),
+    ({"type": "array", "items": TEXT}, {"type": "array"}, "SCHEMA_ADDED"),
+    ({"type": "array", "uniqueItems": True}, {"type": "array"}, "UNIQUE_ITEMS_ADDED"),
     (row(TEXT, TEXT), row(TEXT), "ITEM_ADDED_TO_OPEN_CONTENT_MODEL"),
     (
         row(TEXT, additionalItems=False),
@@ -88,7 +94,7 @@ WIDENINGS = [
         "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
     ),
     (
-        DRAFT_2020 | {"prefixItems": [INTEGER], "unevaluatedItems": NUMBER},
+        DRAFT_2020 | {"type": "array", "prefixItems": [INTEGER], "unevaluatedItems": NUMBER},
         DRAFT_2020 | {"type": "array", "unevaluatedItems": NUMBER},
         "ITEM_ADDED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL",
     ),
@@ -110,6 +116,24 @@ WIDENINGS = [
 def test_a_wider_schema_reads_a_narrower_one_but_not_the_reverse(narrow, wide, rule):
     assert rules(narrow, wide) == []
     assert rule in rules(wide, narrow)
+
+
+def test_a_list_of_types_narrows_a_schema_without_a_type():
+    assert "TYPE_NARROWED" in rules({"minimum": 1}, {"minimum": 1, "type": ["number", "null"]})
+
+
+@pytest.mark.parametrize("combination", ["allOf", "oneOf"])
+def test_a_type_that_held_already_may_be_repeated(combination):
+    old, new = ({"type": "object", combination: [part]} for part in ({"required": ["a"]}, opened(["a"])))
+    assert rules(old, new) == rules(new, old) == []
+
+
+def test_only_an_open_object_may_require_an_unlisted_name_in_place_of_a_listed_one():
+    old, new, rest = opened(["a"], a=TEXT), opened(["b"], a=TEXT), {"additionalProperties": TEXT}
+    assert rules(old, new) == []
+    assert (
+        rules(old | rest, new | rest) == rules(opened(["a"]), opened(["b"])) == ["REQUIRED_ATTRIBUTE_ADDED"]
+    )
 
 
 def test_a_default_lets_a_property_become_required():

@@ -34,20 +34,73 @@ def test_spaces_never_count_and_the_order_of_members_only_without_normalising():
 
 
 @pytest.mark.parametrize("pattern", ["^(?!b)a", r"(a)\1", "(?<=a)a"])
-def test_a_pattern_that_backtracks_is_registered_but_the_broker_runs_it_on_no_record(pattern):
+def test_a_pattern_that_backtracks_is_registered_and_checked(pattern):
     of_text, of_names = (
         source({"pattern": pattern}),
         source({"patternProperties": {pattern: {"type": "null"}}}),
     )
     for schema in (of_text, of_names):
         assert json.loads(parse(schema, False).text) == json.loads(schema.text)
-        assert "lookaround" in refusal(schema, b"{}")[1]
+        JsonChecker(shape(schema)).check(b"{}")
         assert mask_warnings(schema, MaskField(fields=("aa",))) == []
+    assert "pattern" in refusal(of_text, b'"b"')[1]
+    assert "type" in refusal(of_names, b'{"aa":1}')[1]
     assert encode(of_text, "aa") == b'"aa"'
     with pytest.raises(InvalidValue, match="pattern"):
         encode(of_text, "b")
     reader = source(json.loads(of_names.text) | {"properties": {"aa": {"type": "string"}}})
     assert incompatibilities(reader, of_names, False)
+
+
+COSTLY = "^(?!b)(a|a(?=a))*$"
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [
+        ({"pattern": COSTLY}, "a" * 60 + "c"),
+        ({"not": {"pattern": COSTLY}}, "a" * 60 + "c"),
+        ({"patternProperties": {COSTLY: False}}, {"a" * 60 + "c": 1}),
+    ],
+)
+def test_a_text_that_exhausts_the_steps_of_a_pattern_is_refused(schema, value):
+    assert "steps of backtracking" in refusal(source(schema), json.dumps(value).encode())[1]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "good", "bad"),
+    [
+        (r"^[^\0\b]\0$", "a\0", "\b\0"),
+        (r"^a[^]$|[]", "a\n", "a"),
+        (r"^{\w+}]$", "{a}]", "a"),
+        (r"^\<[\12\cI]\>$", "<\n>", "\n"),
+        (r"^\ud83d\ude00[^\ud800-\udfff]$", "\U0001f600a", "aa"),
+        (r"^(?<q>['`])a\k<q>1$", "'a'1", "'a`1"),
+        (r"^(?!0)\d[\w]$", "1a", "\u0663a"),
+        (r"^.{2,65535}$", "ab", "a"),
+    ],
+)
+def test_a_pattern_means_what_ecma_262_says(pattern, good, bad):
+    of_text = source({"pattern": pattern})
+    of_names = source({"patternProperties": {pattern: True}, "additionalProperties": False})
+    assert json.loads(parse(of_text, False).text) == {"pattern": pattern}
+    for schema, taken, refused in (of_text, good, bad), (of_names, {good: 1}, {bad: 1}):
+        JsonChecker(shape(schema)).check(json.dumps(taken).encode())
+        refusal(schema, json.dumps(refused).encode())
+
+
+def test_a_pointer_may_lead_through_a_pattern():
+    schema = {"patternProperties": {r"\d": {"type": "null"}}, "items": {"$ref": r"#/patternProperties/\d"}}
+    assert refusal(source(schema), b"[1]")[0] == "/0"
+
+
+@pytest.mark.parametrize("own", [DRAFTS[4], DRAFTS[2020]])
+@pytest.mark.parametrize("meta", [*DRAFTS.values(), "https://json-schema.org/draft-07/schema"])
+def test_a_meta_schema_needs_no_reference(own, meta):
+    form = {"$schema": own, "properties": {"layout": {"$ref": meta}}}
+    JsonChecker(shape(source(form))).check(b'{"layout":{"not":{"type":"string"}}}')
+    assert refusal(source(form), b'{"layout":{"not":{"type":5}}}')[0].startswith("/layout/not")
+    assert incompatibilities(source(form | {"title": "new"}), source(form), False) == []
 
 
 @pytest.mark.parametrize("pattern", [r"^[\w-\.]+@b$", r"^[.-\w]+\@b$", r"^\w-\w\.[a-z]@b$", r"^\w\-\w.c@b$"])
@@ -78,6 +131,7 @@ def test_each_draft_checks_schemas_and_payloads(draft):
         ('{"type": "text"}', "#/type"),
         ('{"pattern": "(a"}', "regex"),
         ('{"$ref": "#/definitions/none"}', "leads to no schema"),
+        ('{"$ref": "https://json-schema.org/draft/2020-12/meta/none"}', "opens no URL"),
         ('{"$ref": "#"}', "loop"),
         ('{"anyOf": [{"not": {"$ref": "#"}}]}', "loop"),
         ('{"items":' * 65 + "{}" + "}" * 65, "64 levels"),

@@ -148,6 +148,13 @@ def test_references_may_be_descriptors_and_have_any_name():
         ),
         ("oneof o { int32 a = 1; int32 b = 2; }", "oneof o { int32 a = 1; }", "ONEOF_FIELD_REMOVED at #/A/2"),
         ("oneof p { int32 a = 1; int32 b = 2; }", "oneof o { int32 a = 1; int32 b = 2; }", ""),
+        ("oneof p { int32 a = 1; int32 b = 2; }", "oneof o { int32 a = 1; }", "ONEOF_FIELD_REMOVED at #/A/2"),
+        ("oneof o { int32 a = 1; int32 b = 2; }", "oneof o { int32 a = 1; } int32 b = 2;", ""),
+        (
+            "oneof o { int32 a = 1; } oneof p { int32 b = 2; }",
+            "oneof o { int32 a = 1; int32 b = 2; }",
+            "FIELD_MOVED_TO_EXISTING_ONEOF at #/A/o",
+        ),
     ],
 )
 def test_compatibility_names_the_field_and_the_rule(writer, reader, expected):
@@ -158,16 +165,52 @@ def test_compatibility_names_the_field_and_the_rule(writer, reader, expected):
 def test_required_fields_packages_and_imported_messages():
     without, having = (
         source("package a; message A {}"),
-        source("package b; message A { required int32 n = 1; }"),
+        source("package a; message A { required int32 n = 1; }"),
     )
     assert [each.split()[0] for each in incompatibilities(having, without, False)] == ["REQUIRED_FIELD_ADDED"]
     assert [each.split()[0] for each in incompatibilities(without, having, False)] == [
         "REQUIRED_FIELD_REMOVED"
     ]
+    [problem] = incompatibilities(source("package b; message A {}"), without, False)
+    assert problem == "PACKAGE_CHANGED at #/: the package is 'a' for the writer and 'b' for the reader"
     text = 'import "shop/money.proto"; message A { shop.Money m = 1; }'
     changed = (MONEY[0], MONEY[1].replace("int64", "double"))
     [problem] = incompatibilities(three(text, changed), three(text, MONEY), False)
     assert problem.startswith("FIELD_SCALAR_KIND_CHANGED at #/Money/1: the field Money.cents")
+
+
+def test_the_features_of_an_edition_count_as_the_labels_and_groups_of_proto2():
+    def rules(reader, writer):
+        return [each.split(":")[0] for each in incompatibilities(reader, writer, False)]
+
+    def edition(option, text="", number=""):
+        fields = f"message B {{}} B b = 1; string s = 2 {text}; {number} int32 n = 3; map<string, B> m = 4;"
+        return source(f'edition = "2023"; {option} message A {{ {fields} }}')
+
+    plain = edition("")
+    strict = edition(
+        "option features.message_encoding = DELIMITED;", "[features.field_presence = LEGACY_REQUIRED]"
+    )
+    two = source("message A { optional group B = 1 {} required string s = 2; map<string, B> m = 4; }")
+    assert rules(strict, plain) == ["FIELD_KIND_CHANGED at #/A/1", "REQUIRED_FIELD_ADDED at #/A/2"]
+    assert rules(strict, two) == rules(two, strict) == []
+    assert rules(edition("", number="repeated"), plain) == ["FIELD_NUMERIC_LABEL_CHANGED at #/A/3"]
+
+
+@pytest.mark.parametrize("head", ['edition = "2023"; import', 'edition = "2024"; import option'])
+def test_the_features_of_a_language_need_no_reference(head):
+    schema = source(
+        f'{head} "google/protobuf/java_features.proto";'
+        "message A { string a = 1 [features.(pb.java).legacy_closed_enum = false]; }"
+    )
+    printed = parse(source(formatted(schema, "serialized")), False)
+    assert "java_features" in printed.text
+    assert printed.identity == parse(schema, False).identity and "import option" not in printed.identity
+
+
+def test_a_reference_comes_before_the_compilers_file_of_its_name():
+    name = "google/protobuf/go_features.proto"
+    assert parse(three(f'import "{name}"; message A {{ shop.Money m = 1; }}', (name, MONEY[1])), False)
 
 
 def test_values_carry_their_message_indexes_and_errors_show_no_value():

@@ -1,0 +1,106 @@
+"""Rewrites a pattern of ECMA-262, the dialect of JSON Schema, into one that jsonschema-rs reads alike.
+
+The library refuses some valid patterns, and beside lookaround it reads `\\d` and `\\w` as Unicode's classes.
+What is not valid ECMA-262 stays as it is, so that the library refuses it.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_UNROLLED_MAX: Final = 10_000
+"""The linear engine unrolls a counted repetition. The backtracking engine counts a larger one."""
+
+_LAST: Final = 0x10FFFF
+_ANY: Final = rf"\x00-\u{{{_LAST:x}}}"
+_CLASSES: Final = {
+    r"\d": "0-9",
+    r"\D": rf"\x00-\x2f\x3a-\u{{{_LAST:x}}}",
+    r"\w": "0-9A-Z_a-z",
+    r"\W": rf"\x00-\x2f\x3a-\x40\x5b-\x5e\x60\x7b-\u{{{_LAST:x}}}",
+}
+_CONTROLS: Final = {"b": 8, "t": 9, "n": 10, "v": 11, "f": 12, "r": 13}
+_ESCAPE: Final = (
+    r"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|\\u[0-9a-fA-F]{4}|\\x[0-9a-fA-F]{2}"
+    r"|\\[uxpP]\{[\w= ^-]{1,80}\}|\\c[A-Za-z]|\\0[0-7]{0,2}|\\."
+)
+_COUNT: Final = re.compile(r"\{(?:[0-9]+,)?([0-9]+),?\}")
+_TOKEN: Final = re.compile(
+    r"\[(?:[^\]\\]|\\.)*+\]?|\(\?<[\w$]++>|\\k<[\w$]++>|\(\?|\\[1-9][0-9]*|\{[0-9]++(?:,[0-9]*+)?\}|"
+    rf"{_ESCAPE}|.",
+    re.DOTALL,
+)
+_MEMBER: Final = re.compile(rf"\\[1-3][0-7]{{0,2}}|\\[4-7][0-7]?|{_ESCAPE}|.", re.DOTALL)
+
+
+def translated(pattern: str) -> str:
+    tokens = _TOKEN.findall(pattern)
+    groups = [token for token in tokens if token == "(" or token.startswith("(?<")]  # noqa: S105
+    numbers = {group[3:]: number for number, group in enumerate(groups, 1)}
+    parts: list[str] = []
+    for text in tokens:
+        if text.startswith("["):
+            text = _class(text)
+        elif text in _CLASSES:
+            text = f"[{_CLASSES[text]}]"
+        elif text.startswith("(?<"):
+            text = "("
+        elif text.startswith(r"\k<") and text[3:] in numbers:
+            text = rf"(?:\{numbers[text[3:]]})"
+        elif count := _COUNT.fullmatch(text):
+            if parts and int(count[1][:12]) > _UNROLLED_MAX and parts[-1][0] in "[.\\":
+                parts[-1] = f"(?:(?={parts[-1]}){parts[-1]})"
+        elif text in ("{", "}", "]") or re.match(r"\\[^b1-9]", text):
+            code = _code(text)
+            text = text if code is None else _range(code, code, alone=True)
+        parts.append(text)
+    return "".join(parts)
+
+
+def _class(text: str) -> str:
+    negated = text.startswith("[^")
+    members = _MEMBER.findall(text[1 + negated :])
+    if members[-1:] != ["]"]:
+        return text
+    codes, parts, at = [*map(_code, members[:-1]), None, None], [], 0
+    while at < len(members) - 1:
+        first, last = codes[at], codes[at + 2]
+        if first is None:
+            parts.append(_CLASSES.get(members[at], members[at]))
+        elif members[at + 1] == "-" and last is not None:
+            parts.append(_range(first, last))
+            at += 2
+        else:  # So a hyphen beside a class, as in `[\w-.]`, is itself.
+            parts.append(_range(first, first))
+        at += 1
+    inner = "".join(parts)
+    return f"[{'^' * negated}{inner}]" if inner else f"[{'^' * (not negated)}{_ANY}]"
+
+
+def _code(text: str) -> int | None:
+    """The code point of a character or of its escape. A class and an unknown letter have none."""
+    if len(text) == 1:
+        return ord(text)
+    kind, rest = text[1], text[2:]
+    if kind in "ux" and re.fullmatch(r"[0-9a-fA-F]+|\{[0-9a-fA-F]+\}", rest):
+        return int(rest.strip("{}"), 16)
+    if kind == "u" and "\\" in rest:
+        return ord(bytes.fromhex(rest.replace(r"\u", "")).decode("utf-16-be"))
+    if kind == "c" and rest:
+        return ord(rest) % 32
+    if kind in "01234567":
+        return int(text[1:], 8)
+    return _CONTROLS.get(kind) if kind.isascii() and kind.isalnum() else ord(kind)
+
+
+def _range(first: int, last: int, *, alone: bool = False) -> str:
+    """Members of a class, or with `alone` an atom. No valid text has a surrogate, so those are left out."""
+    if first <= last:
+        first, last = (
+            0xE000 if 0xD800 <= first < 0xE000 else first,
+            0xD7FF if 0xD800 <= last < 0xE000 else last,
+        )
+        if first > last:
+            return f"[^{_ANY}]" * alone
+    return rf"\u{{{first:x}}}" + rf"-\u{{{last:x}}}" * (first != last)
