@@ -439,6 +439,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "JSON Schema and patterns": (
         L("subschemas that apply to one value", "schemas.json.documents:APPLIED_MAX", "42201"),
         L("patterns of a JSON Schema", "schemas.json.validation:PATTERNS_MAX", "42201"),
+        L("backtracking of a pattern on a text", "schemas.json.validation:BACKTRACKS_MAX", "it is invalid"),
         L("one such pattern, compiled", "schemas.json.validation:_PATTERN_BYTES_MAX", "42201", "bytes"),
         L(
             "a schema's patterns, compiled, in equal parts",
