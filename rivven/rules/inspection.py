@@ -9,6 +9,7 @@ from rivven.rules.hook import TextHook
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.outcomes import Finding
 from rivven.rules.patterns import Matcher
+from rivven.rules.pii_addresses import holds_version
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern
 
 _BY_STRENGTH: Final = ("warn", "mask", "reject")
@@ -23,6 +24,7 @@ class Watch:
         self.pattern = pattern
         self.action = action
         self.mask = mask
+        self.spares_versions = pattern.name == "ip_address" and pattern.check != "none"
 
 
 class Watches:
@@ -50,10 +52,12 @@ class Watches:
     def may_hold(self, raw: bytes) -> bool:
         return self._matcher is not None and self._matcher.may_hold(raw)
 
-    def find(self, text: bytes) -> list[tuple[int, int, Watch]]:
+    def find(self, text: bytes, field: str) -> list[tuple[int, int, Watch]]:
         if self._matcher is None or not text:
             return []
         spans = [(start, end, self.all[index]) for start, end, index in self._matcher.find(text)]
+        if spans and holds_version(field, text):
+            spans = [span for span in spans if not span[2].spares_versions]
         for _, _, watch in spans:
             self._growth.match(watch.rule, 1)
         return spans
@@ -80,13 +84,13 @@ class Inspector(TextHook):
         return self._inspect(raw, field, True)
 
     def number(self, digits: bytes, field: str) -> bool:
-        spans = self._masking.find(digits) or self._detect(digits, field)
+        spans = self._masking.find(digits, field) or self._detect(digits, field)
         if spans:
             self.masked_number = spans[0][2].rule
         return bool(spans)
 
     def _inspect(self, text: bytes, field: str, same_size: bool) -> bytes | None:
-        spans = self._masking.find(text)
+        spans = self._masking.find(text, field)
         self.matched = changed = bool(spans)
         if spans:
             text = self._masked(text, spans, False)
@@ -99,7 +103,7 @@ class Inspector(TextHook):
 
     def _detect(self, text: bytes, field: str) -> list[tuple[int, int, Watch]]:
         """Notes the findings, and returns those to mask."""
-        spans = self._detecting.find(text)
+        spans = self._detecting.find(text, field)
         if not spans:
             return spans
         self.matched = True

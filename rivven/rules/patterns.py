@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import re2
 
-from rivven.rules.builtin_patterns import BUILTIN_PATTERNS, Check
+from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
+from rivven.rules.pii_forms import Check
 
 MATCHES_MAX: Final = 1_000
 """Of one pattern in one text. The last of them reaches to the end of the text."""
@@ -20,11 +21,54 @@ _ASSERTION: Final = re.compile(
     re.DOTALL,
 )
 _FIRST_WORD: Final = re.compile(rb"[0-9A-Za-z]+|.", re.DOTALL)
+# Whether an e-mail address is a false alarm depends on its host, so its name is not tried word by word.
+_NAME_OR_FIRST_WORD: Final = re.compile(rb".*?(?:@|%40)|[0-9A-Za-z]+|.", re.DOTALL)
+_ANOTHER_GROUP: Final = re.compile(rb"[^0-9A-Za-z]{1,6}\d")
 
 
 def _anywhere(regex: str) -> str:
     """`regex` without its anchors. Within a record, a text has quotes or a length at its ends."""
     return _ASSERTION.sub(lambda found: found.group(1) or "(?:)", regex)
+
+
+def _options(builtin: bool) -> Any:
+    options = re2.Options()
+    options.log_errors = False
+    options.never_capture = not builtin
+    options.longest_match = builtin
+    return options
+
+
+class _Lookup(NamedTuple):
+    regex: str
+    check: Check | None
+    hint: str
+    builtin: bool
+
+
+def _searches(name: str, regex: str, checked: bool) -> list[_Lookup]:
+    forms = BUILTIN_PATTERNS.get(name, ())
+    if not regex and not forms:
+        raise ValueError(f"pattern {name} needs a regex; built in are {', '.join(BUILTIN_PATTERNS)}")
+    check = forms[0].check if forms and checked else None
+    if regex:
+        return [_Lookup(regex, check, "", False)]
+    # The further forms are too wide to be used without their checks.
+    return [
+        _Lookup(forms[0].regex, check, forms[0].hint, True),
+        *(_Lookup(*form, True) for form in forms[1:]),
+    ]
+
+
+def _joined(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
+    """In order, and with one finding for those of a pattern that overlap."""
+    joined: list[tuple[int, int, int]] = []
+    for index, start, end in sorted((index, start, end) for start, end, index in spans):
+        if joined and joined[-1][2] == index and start < joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(end, joined[-1][1]), index)
+        else:
+            joined.append((start, end, index))
+    return sorted(joined)
 
 
 class Matcher:
@@ -34,32 +78,31 @@ class Matcher:
     """
 
     def __init__(self, patterns: Sequence[tuple[str, str, bool]]) -> None:
-        options = re2.Options()
-        options.log_errors = False
-        options.never_capture = True
-        self._set = re2.Set.SearchSet(options)
-        self._expressions = []
-        self._checks: list[Check | None] = []
-        for name, regex, checked in patterns:
-            builtin = BUILTIN_PATTERNS.get(name)
-            if not regex and builtin is None:
-                raise ValueError(f"pattern {name} needs a regex; built in are {', '.join(BUILTIN_PATTERNS)}")
-            regex = regex or BUILTIN_PATTERNS[name].regex
-            try:
-                expression = re2.compile(regex.encode(), options)
-                self._set.Add(_anywhere(regex))
-            except re2.error as error:
-                why = error.args[0]
-                why = why.decode(errors="replace") if isinstance(why, bytes) else why
-                raise ValueError(f"pattern {name} is refused by RE2: {why}") from None
-            if expression.search(b"") is not None:
-                raise ValueError(f"pattern {name} matches the empty text")
-            self._expressions.append(expression)
-            self._checks.append(builtin.check if builtin is not None and checked else None)
+        self._set = re2.Set.SearchSet(_options(False))
+        # Several rules often name the same built-in pattern, which is then compiled and searched once.
+        wanted: dict[_Lookup, list[int]] = {}
+        self._searches: list[tuple[Any, _Lookup, list[int]]] = []
+        for index, (name, regex, checked) in enumerate(patterns):
+            for search in _searches(name, regex, checked):
+                if search not in wanted:
+                    self._searches.append((self._add(name, search), search, wanted.setdefault(search, [])))
+                wanted[search].append(index)
         try:
             self._set.Compile()
         except re2.error:
             raise ValueError("the patterns together are too large for RE2") from None
+
+    def _add(self, name: str, search: _Lookup) -> Any:
+        try:
+            expression = re2.compile(search.regex.encode(), _options(search.builtin))
+            self._set.Add(search.hint or _anywhere(search.regex))
+        except re2.error as error:
+            why = error.args[0]
+            why = why.decode(errors="replace") if isinstance(why, bytes) else why
+            raise ValueError(f"pattern {name} is refused by RE2: {why}") from None
+        if expression.search(b"") is not None:
+            raise ValueError(f"pattern {name} matches the empty text")
+        return expression
 
     def may_hold(self, raw: bytes | memoryview) -> bool:
         """False only if no text that stands in `raw` without escapes has a finding."""
@@ -70,25 +113,37 @@ class Matcher:
         candidates = self._set.Match(text)
         if candidates is None:
             return []
-        return sorted([found for index in candidates for found in self._find_one(index, text)])
-
-    def _find_one(self, index: int, text: bytes) -> list[tuple[int, int, int]]:
-        expression, check = self._expressions[index], self._checks[index]
         found: list[tuple[int, int, int]] = []
-        position = 0
-        while position < len(text) and (match := expression.search(text, position)) is not None:
-            start, end = match.span()
-            if start == end:
-                position = end + 1
-                continue
-            # A match that is too long to be checked counts, so that padding hides nothing.
-            if check is not None and end - start <= _CHECKED_BYTES_MAX:
-                end = check(text, start, end)
-            if not end:
-                # A finding may begin within a false alarm, as a card number does behind a year.
-                word = _FIRST_WORD.match(text, start, match.end())
-                position = word.end() if word else start + 1
-                continue
-            position = len(text) if len(found) + 1 == MATCHES_MAX else end
-            found.append((start, position, index))
-        return found
+        for candidate in candidates:
+            expression, search, indexes = self._searches[candidate]
+            for start, end in _spans(expression, search, text):
+                found += [(start, end, index) for index in indexes]
+        return _joined(found) if len(found) > 1 else found
+
+
+def _spans(expression: Any, search: _Lookup, text: bytes) -> list[tuple[int, int]]:
+    found: list[tuple[int, int]] = []
+    value = expression.groups if search.builtin else 0
+    skipped = _NAME_OR_FIRST_WORD if search.builtin else _FIRST_WORD
+    position = 0
+    while position < len(text) and (match := expression.search(text, position)) is not None:
+        start, reach = match.span(value)
+        if start == reach:
+            position = reach + 1
+            continue
+        end, inside = reach, False
+        # A match that is too long to be checked counts, so that padding hides nothing.
+        if search.check is not None and reach - start <= _CHECKED_BYTES_MAX:
+            end = search.check(text, start, reach)
+            # A finding may begin within a false alarm, as a card number does behind a year. In a row of
+            # numbers it may also begin within a finding that passed its check by chance.
+            inside = not end or (search.builtin and _ANOTHER_GROUP.match(text, end) is not None)
+        word = skipped.match(text, start, reach) if inside else None
+        position = word.end() if word else end
+        if found and start < found[-1][1]:
+            found[-1] = (found[-1][0], max(end, found[-1][1]))
+        elif end:
+            if len(found) + 1 == MATCHES_MAX:
+                position = end = len(text)
+            found.append((start, end))
+    return found

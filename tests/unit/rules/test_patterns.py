@@ -100,7 +100,7 @@ def test_very_many_matches_end_in_one_that_covers_the_rest():
 def test_a_long_text_of_false_alarms_is_left_to_a_worker():
     rule = DataRule("pii", (), DetectPii((TextPattern("iban"),)))
     engine = RuleEngine(RulePlan("orders", (rule,)))
-    clean, alarming = (build_batch([Record(0, 0, None, word * 2_000, [])]) for word in (b"abcd ", b"AB12 "))
+    clean, alarming = (build_batch([Record(0, 0, None, word * 2_000, [])]) for word in (b"abcd ", b"GB12 "))
     assert engine.write(clean, 32 << 10).findings == {}
     with pytest.raises(NeedsWorker):
         engine.write(alarming, 32 << 10)

@@ -1,0 +1,87 @@
+"""What the built-in patterns share: the type of a form, separators, and tests of a match's surroundings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+Check = Callable[[bytes, int, int], int]
+"""Gets a text and a match in it. Returns where the finding ends, or 0 for a false alarm.
+
+The end may lie before that of the match, since an expression cannot tell a number's last group from the next
+number. A check reads a bounded part of the text, so that the time stays linear.
+"""
+
+
+class Spelling(NamedTuple):
+    """One family of spellings. If the expression has a group, that is the value and the rest its label."""
+
+    regex: str
+    check: Check
+    hint: str = ""
+    """A simpler expression that matches within every finding, for the pass over raw bytes.
+
+    That pass runs all patterns as one automaton. With the full expressions its states outgrow RE2's cache,
+    and the pass becomes a hundred times slower.
+    """
+
+
+# Web pages and word processors put these in place of a space or a hyphen.
+SPACES: Final = r" \x{a0}\x{2002}-\x{200b}\x{202f}\x{2060}\x{3000}"
+DASHES: Final = r"\-\x{2010}-\x{2015}\x{2212}"
+GAP: Final = rf"(?:[\s{SPACES}]{{1,2}}|[{SPACES}]?[{DASHES}][{SPACES}]?)"
+# For hints: any separator, and the start of a run of digits.
+GAPS: Final = rf"[\s{SPACES}{DASHES}]"
+RUN: Final = r"(?:\b|[A-Za-z_])"
+AFTER_LABEL: Final = rf"""[\s{SPACES}.:=#"'_-]{{0,5}}"""
+
+_REACH: Final = 40
+_GROUP: Final = re.compile(rb"[0-9A-Za-z]+")
+_ALPHANUMERIC: Final = bytes(byte for byte in range(256) if bytes([byte]).isalnum())
+_NO_DIGITS: Final = bytes(byte for byte in range(256) if not 48 <= byte <= 57)
+_HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
+_UUID: Final = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+_JOINED_BEFORE: Final = re.compile(rb"(?:[0-9A-Za-z][-_]?|\d(?:[ ./:]|[\x80-\xff]{2,3}))\Z")
+_JOINED_AFTER: Final = re.compile(rb"[0-9A-Za-z_]|[-./:]\d| \d+(?![\d:/]| ?[A-Za-z])")
+
+
+def before(text: bytes, start: int, size: int = 1) -> bytes:
+    return text[max(0, start - size) : start]
+
+
+def digits_of(text: bytes) -> bytes:
+    return text.translate(None, _NO_DIGITS)
+
+
+def group_ends(text: bytes, start: int, end: int) -> list[int]:
+    """Where each run of letters and digits ends, the last one first."""
+    return [group.end() for group in _GROUP.finditer(text, start, end)][::-1]
+
+
+def rest_of_word(text: bytes, start: int, end: int) -> tuple[bytes, bytes]:
+    """The letters and digits that touch the match on its left and on its right."""
+    left, right = before(text, start, _REACH), text[end : end + _REACH]
+    return left[len(left.rstrip(_ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(_ALPHANUMERIC))]
+
+
+def is_hex(word: bytes) -> bool:
+    return not word.strip(_HEX_DIGITS)
+
+
+def within_number(text: bytes, start: int, end: int) -> bool:
+    """Whether more digits belong to the match, also before a decimal point."""
+    previous = before(text, start)
+    if previous == b".":
+        previous = before(text, start - 1)
+    return (previous.isdigit() and text[start : start + 1].isdigit()) or text[end : end + 1].isdigit()
+
+
+def within_uuid(text: bytes, start: int, end: int) -> bool:
+    found = _UUID.search(text, max(0, end - 36), start + 36)
+    return found is not None and found.start() <= start and end <= found.end()
+
+
+def stands_alone(text: bytes, start: int, end: int) -> bool:
+    """Whether the match is no part of an identifier or of a row of numbers."""
+    return not (_JOINED_BEFORE.search(before(text, start, 4)) or _JOINED_AFTER.match(text, end, end + _REACH))
