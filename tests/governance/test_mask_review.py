@@ -163,3 +163,8 @@ def test_a_namespace_is_compared_with_its_own_topics(broker, kafka, registry):
             "the field card selects nothing in 1 sampled record of orders; the nearest name is cart"
         ]
     assert warnings(broker, mask("orders", fields=["card"])) == []
+    assert "cart" not in str(warnings(broker, mask("*", fields=["kart"])))
+    with Client(acme.connection("default")) as theirs:
+        theirs.produced(theirs.create_topic("orders"), b'{"cord": 1}')
+    [warning] = acme.api(None).put("/v1/rules", {"rules": [mask("orders", fields=["card"])]})["warnings"]
+    assert warning.endswith("the nearest name is cord")
