@@ -183,6 +183,8 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
     from rivven.log.files import OsFiles
     from rivven.log.offline.dump import BatchDamaged, dump_segment
 
+    if records:
+        click.echo("rivven: records are shown as they are stored; masks on read do not apply", err=True)
     damaged = False
     for path in paths:
         try:

@@ -127,7 +127,10 @@ class BridgeService:
         notes = [f"these topics are here already, and are left alone: {some_of(taken)}"] if taken else []
         if covered:
             rules = some_of(f"{rule} ({some_of(topics, 3)})" for rule, topics in covered.items())
-            notes.append(f"rules on write hold here: {rules}; a mirror {WAITS}")
+            notes.append(
+                f"rules on write hold here: {rules}; a mirror {WAITS}; if the source masks with the same"
+                " rule, what it has stored before that rule may arrive as it is"
+            )
         return notes
 
     async def update(

@@ -99,6 +99,7 @@ class RuleReview:
                     f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"
                     for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
                 )
+        found += await _plain_in_the_bucket(call, metadata, rules)
         if not trial:
             found += await MaskReview(self._kafka, self._workers, call).warnings(rules)
         found += await self._broken_schemas(call, metadata, rules)
@@ -131,6 +132,23 @@ class RuleReview:
                 return [*found, f"the masks could not be compared with {subject}: {error.message}"]
             found += (f"rule {name}: in {subject}, {warning}" for name, warning in broken)
         return list(dict.fromkeys(found))
+
+
+async def _plain_in_the_bucket(
+    call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
+) -> list[str]:
+    """Whoever reads the bucket gets such a topic's records without its masks on read."""
+    masks = [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
+    cover, found = TopicCover(masks), list[str]()
+    async for some in this_turn().slices(list(metadata.image.topics.values()) if masks else (), 200):
+        for topic in some:
+            if topic.configs.get("remote.storage.enable") != "true" or not call.owns(topic.name):
+                continue
+            if not metadata.topic_config(topic).encryption_enabled and _sees(call, topic.name):
+                name = call.local(topic.name)
+                text = f"{name} goes to the bucket unencrypted, and no mask on read holds there"
+                found += [f"rule {rule.name}: {text}" for rule in cover.of(name)[:1]]
+    return found[: WARNINGS_MAX // 4]
 
 
 def _sees(call: AdminRequest, stored: str) -> bool:

@@ -24,6 +24,7 @@ from rivven.records.batch import (
     seal_batch,
 )
 from rivven.records.control import Marker
+from rivven.rules.rule import DataRule, Validate
 from tests.seeds import seeds
 from tests.simulation.bridges.sources import ModelPartition, OwnPartition, committed
 from tests.simulation.bridges.world import MirrorWorld
@@ -204,6 +205,32 @@ async def with_expiring_tombstones(history):
         await history.expect_the_source()
 
 
+async def held_up_by_a_rule(history):
+    """A rule that refuses all comes while a batch is judged under one that only warns."""
+    world = history.world
+    world.rules = (DataRule("lenient", ("t",), Validate("warn")),)
+    await history.begin()
+    history.source.produce(producer=-1)
+    await history.live(20, "t", tidy=False)
+    await history.settle()
+    end = world.leader("t").log_end_offset
+    world.while_judging = lambda: setattr(world, "rules", (DataRule("strict", ("t",), Validate()),))
+    history.source.produce(producer=-1)
+    await history.live(20, "t", tidy=False)
+    await world.recover()
+    world.move("t", "following")
+
+    def problems():
+        return [each.problem for process in world.up.values() for each in process.mirroring.reports()]
+
+    await world.until(lambda: any("the rule strict" in each for each in problems()), 30)
+    assert world.leader("t").log_end_offset == end
+    world.rules = ()
+    history.end_transactions()
+    await history.settle()
+    await history.expect_the_source()
+
+
 async def harmed(history, harm, reason, *, restarts=True):
     """The source loses what the mirror has or needs, while the mirror does not look. Nothing changes here."""
     world = history.world
@@ -342,6 +369,7 @@ SCENARIOS = {
     "anew": (lambda history: harmed(history, make_anew, "made anew"), False),
     "damage": (lambda history: harmed(history, damage, "corrupt"), False),
     "format": (lambda history: harmed(history, write_old_format, "old record format"), False),
+    "rules": (held_up_by_a_rule, False),
     "promotion": (promoting, False),
     "chain": (chained, False),
 }
@@ -383,6 +411,15 @@ def _begins_at_the_start(copy, asked, earliest, _latest):
     copy.compared, copy.begin = True, earliest
 
 
+async def _remembers_its_rules(copy, *given, store=PartitionCopy._store):
+    rules = copy._rules()
+    copy._rules = lambda: rules
+    try:
+        return await store(copy, *given)
+    finally:
+        del copy._rules
+
+
 _REAL_BEGIN = PartitionCopy._begin.fget
 SWITCHED_OFF = {
     "the comparison": ("truncation", [(PartitionCopy, "_compare", _passes)]),
@@ -399,6 +436,7 @@ SWITCHED_OFF = {
     ),
     "the topic's id": ("anew", [(Mirror, "source_id", property(lambda _: UUID(int=0)))]),
     "the checks of records": ("damage", [(batches, "passes_at_once", lambda *_: True)]),
+    "the second look at the rules": ("rules", [(PartitionCopy, "_store", _remembers_its_rules)]),
     "following the start": ("following", [(PartitionCopy, "start_due", None)]),
     "waiting for a chain's middle to begin": ("chain", [(Replicas, "begins_later", lambda *_: False)]),
     "other producer ids": ("promotion", [(batches, "mirrored_id", lambda producer: producer)]),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from types import SimpleNamespace
 from uuid import UUID
 
 from rivven.bridges.mirroring import Mirroring
@@ -15,6 +16,7 @@ from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.log.worker_jobs import find_job
 from rivven.records.batch import iterate_batches, read_records
 from rivven.records.control import read_marker
+from rivven.rules.outcomes import RecordRefusal
 from rivven.testing.files import Fault
 from tests.simulation.bridges.sources import SimulatedSource
 from tests.simulation.replication.nodes import World
@@ -27,6 +29,7 @@ class MirrorWorld(World):
         super().__init__(seed)
         self.thread_write_bytes = (1, 500, 20_000)
         self.sources, self.source_is_down, self.quota = {}, False, None
+        self.rules, self.while_judging = (), lambda: None
         self.fetch_version = self.random.choice((12, 17))
         self.skipped_ms, decide = 0, self.machine.decide
         self.machine.decide = lambda command, ticket, _now_ms: decide(command, ticket, self.now_ms())
@@ -51,7 +54,12 @@ class MirrorWorld(World):
             source_of,
             lambda _: self.quota,
             lambda *_: None,
-            RuleCheck(process.metadata, workers, lambda _topic: (), None),
+            RuleCheck(
+                process.metadata,
+                workers,
+                lambda _topic: self.rules,
+                lambda _topic, rules: ModelRules(self, rules),
+            ),
         )
         process.mirroring.start()
 
@@ -174,6 +182,24 @@ class MirrorWorld(World):
                     if start <= record.offset < stable:
                         found[record.offset] = record.key, record.value, record.timestamp
         return found
+
+
+class ModelRules:
+    """A rule that rejects refuses every batch. Judging takes a while, in which the rules may change."""
+
+    def __init__(self, world, rules):
+        self.world, self.rules = world, rules
+
+    async def trial_write(self, _batch):
+        await self.world.travel()
+        self.world.while_judging()
+        refusals = [
+            RecordRefusal(0, rule.name, "", "") for rule in self.rules if rule.config.action == "reject"
+        ]
+        return SimpleNamespace(batch=None, refusals=refusals, _replace=lambda **_: None)
+
+    def report(self, _subject, _outcome):
+        pass
 
 
 class ModelWorkers:

@@ -1,0 +1,114 @@
+"""Each way of records is in `tests/governance/ways.py`, and those of clients pass `api.topic_handle`.
+
+An import contract keeps the checks and the reader from other modules. It cannot see the methods that a
+partition and its log offer, so this looks for their names.
+"""
+
+import ast
+import re
+
+import pytest
+
+from tests.architecture.source import ROOT, Module, by_name, modules
+from tests.governance.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_code
+from tests.tenants.isolation.routes import catalogue
+
+SERVE_CLIENTS = ("rivven.api.", "rivven.http.", "rivven.server.")
+HANDLE = "rivven.api.topic_handle"
+OF_A_LOG = {"writer", "hot_tail", "read_from", "read_cold", "append_internal", "append_replica"}
+CARRIERS = OF_A_LOG - {"writer"} | {"TopicHandle", "TopicHandles", "RemoteReader", "dump_segment"}
+CARRIERS |= {"ProduceRequest", "FetchRequest", "ShareFetchRequest"}
+
+
+def ways_around(module):
+    """A reader may only be asked how many bytes there are, which it knows without reading a record."""
+    nodes = list(ast.walk(module.tree))
+    attributes = [node for node in nodes if isinstance(node, ast.Attribute)]
+    counting = {node.value for node in attributes if node.attr == "bytes_available"}
+    found = [node for node in attributes if node.attr in OF_A_LOG | {"reader"} and node not in counting]
+    for node in nodes:
+        match node:
+            # A partition's `append` takes batch, header and time. A handle's also takes the partition.
+            case ast.Call(ast.Attribute(attr="append"), given, named) if len(given) == 3 or named:
+                found.append(node)
+    return [f"{module.path}:{node.lineno}: {ast.unparse(node)}" for node in found]
+
+
+def test_no_other_module_that_serves_clients_reads_or_appends():
+    others = [each for each in modules() if each.name.startswith(SERVE_CLIENTS) and each.name != HANDLE]
+    assert [way for module in others for way in ways_around(module)] == []
+    assert ways_around(by_name()[HANDLE])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "partition.append(batch, header, now_ms)",
+        "partition.append(batch, header, now_ms, internal=True)",
+        "partition.append_internal(batch, now_ms)",
+        "partition.read_from(0, 1)",
+        "reader = partition.log.reader",
+        "log.reader.offset_for_timestamp(0, 1)",
+        "log.writer.append_replica(batches)",
+    ],
+)
+def test_a_way_around_is_found(text):
+    assert ways_around(Module("new", "new.py", text))
+
+
+def carries_records(module):
+    """It uses a log, a handle or a request with records, or is a client within `rivven connect`."""
+    if module.name.startswith("rivven_connect."):
+        return "confluent_kafka" in module.imports()
+    if not any(word in module.text for word in (*CARRIERS, ".reader", ".writer.append")):
+        return False  # Parsing all modules would take seconds.
+    for node in ast.walk(module.tree):
+        match node:
+            case ast.Name(name) | ast.Attribute(attr=name) if name in CARRIERS:
+                return True
+            case ast.Attribute(ast.Attribute(attr="log" | "remote"), "reader"):
+                return True
+            case ast.Attribute(ast.Name("log"), "reader") | ast.Attribute(
+                ast.Attribute(attr="writer"), "append"
+            ):
+                return True
+    return False
+
+
+def apis_with_records():
+    for module in modules():
+        if module.name.startswith("rivven.protocol.messages.") and "records(" in module.text:
+            for node in module.tree.body:
+                if isinstance(node, ast.ClassDef) and ".records(" in ast.unparse(node):
+                    yield from (each.value.attr for each in node.keywords if each.arg == "api")
+
+
+def routes_about_a_topic():
+    for route in catalogue():
+        row = route.row
+        members = [name for model in (row.request, row.query) if model for name in model.model_fields]
+        if {"topic", "cache"} & {*row.parameters, *members}:
+            yield route.key
+
+
+def test_all_that_may_carry_records_is_classified():
+    outside = [each for each in modules() if not each.name.startswith(("rivven.log.", "rivven.protocol."))]
+    found = {*apis_with_records(), *routes_about_a_topic()}
+    found |= {each.name for each in outside if carries_records(each)}
+    texts = [*(way.code for way in WAYS.values()), *NO_WAYS.values()]
+    listed = {name for text in texts if text for name in text.split(", ")}
+    new, gone = sorted(found - listed), sorted(listed - found)
+    assert not new, f"Add {new} to a way in tests/governance/ways.py, or to NO_WAYS with the reason."
+    assert not gone, f"Remove {gone} from tests/governance/ways.py."
+
+
+def test_each_kind_of_rule_has_a_sample():
+    assert sorted(kinds_in_the_code()) == sorted(SAMPLES)
+
+
+def test_the_manual_has_each_limit_and_no_other():
+    section = (
+        (ROOT / "docs/secure/masking.md").read_text().partition("## Ways in and out")[2].split("\n## ")[0]
+    )
+    rows = re.findall(r"^\| ([^|]+) \| `([^|]+)` \|", section, re.MULTILINE)
+    assert sorted(rows) == sorted((name, kind) for name, way in WAYS.items() for kind, _ in way.limits)

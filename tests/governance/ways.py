@@ -1,0 +1,97 @@
+"""Every way by which records enter or leave a topic, and every kind of rule.
+
+`test_ways.py` drives each way under each kind. `tests/architecture/test_ways_of_records.py` holds this table
+against the code and the manual.
+"""
+
+from typing import Literal, NamedTuple, get_args, get_origin
+
+from msgspec.structs import fields
+
+from rivven.rules.rule import DataRule
+
+ON_READ, ON_WRITE = "MaskField when: read", "MaskField when: write"
+
+_MASK = {"fields": ["card"], "key": "clear"}
+SAMPLES = {
+    ON_READ: _MASK | {"when": "read"},
+    ON_WRITE: _MASK | {"when": "write", "mask_patterns": {"card": "{token}"}},
+    "Validate action: reject": {"action": "reject"},
+    "DetectPii mask": {"patterns": ["credit_card"], "actions": [{"type": "mask", "severity": "high"}]},
+    "DetectPii reject": {"patterns": ["credit_card"], "actions": [{"type": "reject", "severity": "high"}]},
+}
+"""For each kind, the `config` of a rule that must keep a card number from a reader without `unmask`."""
+
+
+def kinds_in_the_code():
+    """Each type of rule, with each choice of what it does, except for mere warnings."""
+    [types] = [get_args(field.type) for field in fields(DataRule) if field.name == "config"]
+    for kind in types:
+        choices = []
+        for field in fields(kind):
+            if field.name in ("when", "action") and get_origin(field.type) is Literal:
+                choices += [f" {field.name}: {choice}" for choice in get_args(field.type)]
+            elif field.name == "actions":
+                choices += [f" {choice}" for choice in get_args(fields(get_args(field.type)[0])[0].type)]
+        yield from (kind.__name__ + choice for choice in choices or [""] if not choice.endswith("warn"))
+
+
+class Way(NamedTuple):
+    code: str = ""
+    """The modules, Kafka APIs and routes that make it, separated by commas."""
+    limits: tuple[tuple[str, str], ...] = ()
+    """The kinds that do not hold here, each with words by which a command tells the operator."""
+
+
+WAYS = {
+    "produce": Way("PRODUCE, rivven.api.produce, rivven.api.repeated_produce"),
+    "transaction": Way(),
+    "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
+    "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
+    "transform output": Way("rivven_connect.transforming"),
+    "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
+    "bridge in": Way("rivven.bridges.copy, rivven.bridges.fetching"),
+    "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),
+    "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
+    "share group": Way(
+        "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.reading,"
+        " rivven.api.share.rows"
+    ),
+    "console search": Way("rivven.http.console.messages, POST /console/api/topics/{topic}/search"),
+    "cache get": Way("rivven.http.caches, rivven.api.cache_index, GET /v1/caches/{cache}/{key}"),
+    "rules test": Way("rivven.http.rule_sample, POST /v1/rules/test"),
+    "rules scan": Way("rivven.http.pii_search, GET /v1/rules/scan/{topic}"),
+    "transform input": Way(),
+    "import": Way("POST /v1/exports"),
+    "bridge out": Way("rivven.api.bridged.readers"),
+    "log dump": Way("rivven_cli.log", ((ON_READ, "masks on read do not apply"),)),
+    "fetch from the bucket": Way("rivven.remote.remote_log"),
+    "objects in the bucket": Way("rivven.remote.cutting", ((ON_READ, "goes to the bucket unencrypted"),)),
+    "restore": Way("rivven.backup.logs"),
+}
+
+NO_WAYS = {
+    "All ways of clients pass through it.": "rivven.api.topic_handle",
+    "They only connect the parts.": "rivven.app.handlers, rivven.app.services, rivven.app.share_groups,"
+    " rivven.api.catalogue, rivven.cluster.partition",
+    "They look at sizes, offsets and times.": "rivven.api.offsets, rivven.api.throttling, rivven.api.tracing,"
+    " rivven.cluster.tiering.part",
+    "They copy between replicas; test_canary_in_a_cluster.py reads from those.": (
+        "rivven.cluster.replication.feeding, rivven.cluster.replication.fetcher,"
+        " rivven.cluster.replication.leader, rivven.cluster.replication.mending,"
+        " rivven.cluster.replication.replica"
+    ),
+    "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
+    " rivven.app.tenant_audit_topics, rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
+    "It is an ordinary client.": "rivven_cli.bench_sockets",
+    "They name a topic, and neither take nor give a record.": (
+        "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"
+        " POST /v1/keys/reencrypt, POST /v1/keys/shred, POST /v1/remote/verify, GET /v1/topics/{topic}/tiers,"
+        " DELETE /v1/exports/{topic}/{to_tenant}/{to_namespace}, GET /console/api/topics/{topic},"
+        " PATCH /console/api/topics/{topic}, DELETE /console/api/topics/{topic},"
+        " PUT /console/api/topics/{topic}/partitions, GET /console/api/topics/{topic}/messages/plan,"
+        " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
+        " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
+    ),
+}
+"""Code that looks like a way, by the reason why it is none."""
