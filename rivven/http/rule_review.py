@@ -10,6 +10,7 @@ from msgspec import msgpack
 
 from rivven.cluster.metadata.data_rules import TopicCover, check_size
 from rivven.cluster.metadata.mirror_rules import mirror_warnings
+from rivven.cluster.metadata.realm_metadata import RealmMetadata
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.subject_records import in_context, topic_of_subject
 from rivven.cluster.metadata.subjects import Subjects
@@ -84,7 +85,10 @@ class RuleReview:
     ) -> list[str]:
         """They name only topics that the caller may describe. A trial compares masks with its own topic."""
         found: list[str] = []
-        async for mirrors in this_turn().slices(mirror_warnings(metadata, rules), 50):
+        root, realm = (
+            (metadata.root, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata, "")
+        )
+        async for mirrors in this_turn().slices(mirror_warnings(root.image, realm, rules), 50):
             found += [
                 text for topic, text in mirrors if len(found) < WARNINGS_MAX // 4 and _sees(call, topic)
             ]

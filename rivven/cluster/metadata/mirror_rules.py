@@ -1,4 +1,4 @@
-"""The target's own rules on write, as they hold for a mirror (ADR 0029).
+"""The target's own rules on write, as they hold for a mirror (ADR 0029). Pure.
 
 A mirror stores each batch unchanged and at its offsets, so it can neither mask a record nor leave one out.
 It waits at the first batch that these rules would change or refuse.
@@ -13,8 +13,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.bridges import Bridges
 from rivven.cluster.metadata.data_rules import TopicCover
-from rivven.cluster.metadata.realm_metadata import RealmMetadata
-from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.protocol.namespaces import local
 from rivven.rules.rule import DataRule, DetectPii, MaskField
 
@@ -61,11 +60,8 @@ def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Ite
             yield rule
 
 
-def mirror_warnings(metadata: MetadataService, rules: Sequence[DataRule]) -> Iterator[tuple[str, str]]:
+def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule]) -> Iterator[tuple[str, str]]:
     """What new rules of a namespace, or of the root, mean for its bridges. Each warning has its topic."""
-    image, realm = (
-        (metadata.root.image, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata.image, "")
-    )
     bridges, strict = image.of(Bridges), [rule for rule in rules if can_hold_up(rule)]
     cover, named = TopicCover(strict), {name for rule in strict for name in rule.topics if "*" not in name}
     for bridge in list(bridges.by_name.values()):
