@@ -17,7 +17,7 @@ from rivven.rules.inspection import Inspector, Watches
 from rivven.rules.masks import PLAIN_MASK, TOKEN_MASK, Growth, Tokenizer
 from rivven.rules.rule import DataRule, MaskField
 from rivven.rules.selection import Selection, Selector, Spot
-from rivven.rules.walk_json import JsonWalker
+from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood
 from rivven_connect.postgres.values import Convert, ValueForm, array
 from rivven_keys.secret_reference import SecretReference
@@ -96,6 +96,8 @@ class _Masks:
         self._root = Selection([Selector("", mask, {}, {}) for mask in masks], token_key, growth).root
         watches = Watches([DataRule("", (), mask) for mask in masks], token_key, growth)
         self._inspector = Inspector(watches, Watches([], b"", growth), keys=False) if watches.all else None
+        self._selects = any(mask.fields for mask in masks)
+        self._texts = JsonTexts(growth, self._selects, self._inspector)
 
     def spot(self, column: str) -> Spot:
         return self._root.field((column,), ())
@@ -110,8 +112,8 @@ class _Masks:
             return partial(self._document, spot, form)
         if form.content == "text" and mask:
             return partial(self._text, mask.text)
-        if form.content == "text" and inspector:
-            return partial(self._text, partial(inspector.text, field=""))
+        if form.content == "text" and (inspector or self._selects):
+            return partial(self._text, lambda text: self._texts.replacement(text, spot, inspector, 0, ""))
         if mask:
             return lambda _: form.zero
         if form.content == "number" and inspector:
@@ -135,7 +137,7 @@ class _Masks:
         data = b"[%b]" % document if lone else document
         self._growth.added = 0
         try:
-            walked = JsonWalker(spot).walk(data, 0, len(data), (), self._inspector) or data
+            walked = JsonWalker(spot, self._texts).walk(data, 0, len(data), (), self._inspector) or data
         except NotUnderstood:
             return f'"{PLAIN_MASK}"'
         return (walked[1:-1] if lone else walked).decode(errors="replace")
@@ -151,7 +153,7 @@ def _step(column: str) -> str:
 
 
 def _has(form: ValueForm, steps: list[str]) -> bool:
-    """Whether a pointer can lead into such a value. A text is not searched, even if it holds JSON."""
+    """Whether a pointer can lead into such a value. A column of texts need not hold JSON."""
     if steps and form.item is not None:
         return (steps[0] == "*" or steps[0].isdigit()) and _has(form.item, steps[1:])
     return not steps or form.content == "document"

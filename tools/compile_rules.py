@@ -29,6 +29,7 @@ ROOT = Path(__file__).resolve().parents[1]
 LOCK = "requirements/compiler.lock"
 MODULES = (
     "catalog",
+    "envelopes",
     "masks",
     "payloads",
     "selection",

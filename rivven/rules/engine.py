@@ -102,7 +102,9 @@ class RuleEngine:
             if len(self._catalog.lacking) >= STRANGE_IDS_MAX:
                 break
         self._end()
-        return Masked(b"".join(masked), walker.tally.withheld, complete, walker.counts())
+        return Masked(
+            b"".join(masked), walker.tally.withheld, complete, walker.counts(), walker.tally.refusals
+        )
 
     def scan(self, buffers: Iterable[BytesLike]) -> Scanned:
         """What the plan's detection finds in stored batches."""

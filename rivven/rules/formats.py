@@ -6,18 +6,18 @@ from collections.abc import Callable
 
 from rivven.rules.selection import Spot
 from rivven.rules.walk_avro import AvroWalker
-from rivven.rules.walk_json import JsonWalker
+from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walk_protobuf import ProtobufWalker
 from rivven.rules.walker import Walker
 from rivven.schemas.shape import Shape
 
 
-def walker_of(shape: Shape, root: Spot, masking: bool) -> Walker:
+def walker_of(shape: Shape, root: Spot, masking: bool, keys: bool, texts: JsonTexts) -> Walker:
     if shape.type == "AVRO":
-        return AvroWalker(shape, root, masking)
+        return AvroWalker(shape, root, masking, keys, texts)
     if shape.type == "PROTOBUF":
-        return ProtobufWalker(shape, root, masking)
-    return JsonWalker(root)
+        return ProtobufWalker(shape, root, masking, keys, texts)
+    return JsonWalker(root, texts)
 
 
 def checker_of(shape: Shape) -> Callable[[bytes], None]:

@@ -23,6 +23,12 @@ RECORD_GROWTH_BYTES_MAX: Final = 4 * 1024 * 1024
 TOKEN_WORK: Final = 32
 """A token takes so many times as long as another piece of a mask."""
 
+SHUFFLED_BYTES_MAX: Final = 64
+_ROUNDS: Final = 10
+_WIDTHS: Final = (31, 32, 53, 63, 64)
+"""A number's token needs as few of these bits as the number, so that it fits every type that holds that."""
+_NO_KEY: Final = "it needs a token, and this node has no key for tokens"
+
 _LITERAL: Final = 0
 _FIRST: Final = 1
 _LAST4: Final = 2
@@ -44,16 +50,43 @@ def mask_pattern_problem(pattern: str) -> str | None:
 
 
 class Tokenizer:
-    """The tokens of one namespace and domain. Equal bytes give equal tokens, and there is no way back."""
+    """The tokens of one namespace and domain. Equal values give equal tokens, and only those do."""
 
     def __init__(self, key: bytes, domain: str) -> None:
         self.domain = domain
         self._key = hmac.digest(key, b"rivven token " + domain.encode(), "sha256") if key else b""
+        self._number_key = hmac.digest(key, b"rivven number " + domain.encode(), "sha256") if key else b""
 
     def of(self, text: bytes) -> bytes:
         if not self._key:
-            raise NotUnderstood("it needs a token, and this node has no key for tokens")
+            raise NotUnderstood(_NO_KEY)
         return b32encode(hmac.digest(self._key, text, "sha256")[:16])[:26]
+
+    def of_number(self, number: int, bits: int) -> int:
+        """A number of the same sign, for a type of so many bits. A hash this short would have collisions."""
+        negative, least = number < 0, 0
+        number = ~number if negative else number
+        for width in _WIDTHS if bits >= 32 else (bits - 1,):
+            if number.bit_length() <= width:
+                number = self.shuffled(number, width, negative)
+                while number < least:  # Cycle walking, which keeps it a permutation.
+                    number = self.shuffled(number, width, negative)
+                return ~number if negative else number
+            least = 1 << width
+        raise NotUnderstood("a selected number of the key is too large, so it cannot become a token")
+
+    def shuffled(self, number: int, width: int, negative: bool) -> int:
+        """A keyed permutation of the numbers of `width` bits: a Feistel network with HMAC in its rounds."""
+        if not self._number_key:
+            raise NotUnderstood(_NO_KEY)
+        high_bits, low_bits = width - width // 2, width // 2
+        high, low = number >> low_bits, number % (1 << low_bits)
+        for turn in range(_ROUNDS):
+            text = f"{width} {int(negative)} {turn} {low}".encode()
+            mixed = int.from_bytes(hmac.digest(self._number_key, text, "sha256"), "big")
+            high, low = low, (high ^ mixed) % (1 << high_bits)
+            high_bits, low_bits = low_bits, high_bits
+        return high << low_bits | low
 
 
 class Growth:
@@ -108,7 +141,10 @@ class Mask:
         """The rules for which each use counts as a match."""
         self.uses: i64 = 0
         self._growth = growth
-        self._texts_only = keys and writing
+        self._keys = keys
+        self.any_token = keys and not writing
+        """Whether integers and bytes become tokens. Not on write: the secret can undo a number's token."""
+        self.shows_part = "{" in pattern.replace(TOKEN_MASK, "")
         pieces: list[str] = [piece for piece in _PIECES.split(pattern) if piece] or [""]
         self._kinds = bytes([_PLACEHOLDERS.get(piece, _LITERAL) for piece in pieces])
         self._work: i64 = len(pieces) + TOKEN_WORK * pieces.count(TOKEN_MASK)
@@ -135,8 +171,23 @@ class Mask:
     def zero(self) -> None:
         """A walker calls this before it writes the zero of any type but text."""
         self.count()
-        if self._texts_only:
-            raise NotUnderstood("a selected field is no text, so it cannot become a token")
+        if self._keys:
+            raise NotUnderstood(
+                "a selected field of this type cannot become a token, and a zero would make keys equal"
+            )
+
+    def number(self, number: int, bits: int) -> int:
+        """The token of an integer in a key."""
+        self.count()
+        self._growth.spend(TOKEN_WORK * _ROUNDS)
+        return self.tokens.of_number(number, bits)
+
+    def fixed(self, value: bytes) -> bytes:
+        """The token of bytes in a key whose size must stay."""
+        self.count()
+        self._growth.spend(TOKEN_WORK * _ROUNDS)
+        number = self.tokens.shuffled(int.from_bytes(value, "big"), 8 * len(value), False)
+        return number.to_bytes(len(value), "big")
 
     def _piece(self, index: i64, text: bytes) -> bytes:
         kind: i64 = self._kinds[index]

@@ -62,6 +62,8 @@ class Masked(NamedTuple):
     complete: bool
     """False if whole batches at the end were left out to keep the answer small."""
     counts: RuleCounts
+    reasons: list[RecordRefusal]
+    """Why the first records were withheld."""
 
 
 class Scanned(NamedTuple):

@@ -6,15 +6,16 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, named_schema
+from rivven.rules.envelopes import EnvelopeWalker, may_be_envelope, token_envelope
 from rivven.rules.formats import checker_of, walker_of
 from rivven.rules.inspection import Inspector, Watches
 from rivven.rules.masks import TOKEN_WORK, Growth, Tokenizer
 from rivven.rules.outcomes import NeedsWorker
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField, Relatives, RulePlan, Validate
-from rivven.rules.selection import STEPS_KEPT_MAX, Selection
+from rivven.rules.selection import STEPS_KEPT_MAX, Selection, Selector
 from rivven.rules.tally import RecordRefused, Tally
 from rivven.rules.versions import VersionedMask, selection_of
-from rivven.rules.walk_json import JsonWalker
+from rivven.rules.walk_json import JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood, Walker
 
 if TYPE_CHECKING:
@@ -91,6 +92,14 @@ class PayloadRules:
         self._tokens = Tokenizer(plan.token_key, "\0".join(domains))
         self._selections: dict[Relatives, Selection] = {}
         self._walkers: dict[int, Walker] = {}
+        self._envelopes: EnvelopeWalker | None = None
+        self._key_envelopes: EnvelopeWalker | None = None
+        searches = bool(self.watches.all) and not keys
+        self._texts = JsonTexts(
+            growth,
+            any(config.fields or config.tags for _, config in self._masks),
+            Inspector(self.watches, Watches((), b"", growth), False) if searches else None,
+        )
         self._checkers: dict[int, Callable[[bytes], None]] = {}
         self._indexes = MessageIndexes()
         self.schema: KnownSchema | None = None
@@ -103,6 +112,7 @@ class PayloadRules:
         if sum([each.steps_kept for each in self._selections.values()]) > STEPS_KEPT_MAX // 2:
             self._selections.clear()
             self._walkers.clear()
+            self._envelopes = None
 
     def apply(self, data: bytes, start: i64, end: i64, header: bytes | None, inspect: bool) -> bytes | None:
         """What replaces `data[start:end]`, or None if it stays. `header` holds its schema id, if any does.
@@ -168,13 +178,23 @@ class PayloadRules:
         walker = self._walkers.get(number)
         if walker is None:
             root = self._selected().root
-            walker = JsonWalker(root) if schema is None else walker_of(schema.shape, root, self.masks)
+            if schema is None:
+                walker = JsonWalker(root, self._texts)
+            else:
+                walker = walker_of(schema.shape, root, self.masks, self._keys, self._texts)
             self._walkers[number] = walker
-        if not inspect:
-            return walker.walk(data, self._start, end, self._path, None)
-        self.inspector.found.clear()
-        self.inspector.masked_number = ""
-        return walker.walk(data, self._start, end, self._path, self.inspector)
+        hook: Inspector | None = None
+        if inspect:
+            hook = self.inspector
+            hook.found.clear()
+            hook.masked_number = ""
+        if schema is None and (self.masks or inspect) and may_be_envelope(data, self._start, end):
+            if self._envelopes is None:
+                self._envelopes = EnvelopeWalker(self._selected().root, self._texts, self._growth)
+            whole = data[self._start : end]
+            if self._envelopes.finds(whole):
+                return self._envelopes.masked(whole, hook)
+        return walker.walk(data, self._start, end, self._path, hook)
 
     def _check(self, data: bytes, end: i64) -> None:
         """The walk has validated Avro and Protobuf, but only the syntax of JSON."""
@@ -200,7 +220,7 @@ class PayloadRules:
             return None
         if self._keys and self.schema is None:
             return self._token(data, start, end, self._detector)
-        if self._keys and self._writing and inspect and self.inspector.masked_number:
+        if self._keys and inspect and self.inspector.masked_number:
             problem = "a number would be masked, and only a text can become a token"
             raise RecordRefused(self.inspector.masked_number, self._part, problem)
         return walked if self._start == start else data[start : self._start] + walked
@@ -223,9 +243,29 @@ class PayloadRules:
         self.schema = None
         self._growth.spend(TOKEN_WORK)
         try:
-            return self._tokens.of(data[start:end])
+            key = data[start:end]
+            return self._key_envelope(key) if may_be_envelope(data, start, end) else self._tokens.of(key)
         except NotUnderstood as error:
             raise RecordRefused(rule, self._part, error.problem) from None
+
+    def _key_envelope(self, key: bytes) -> bytes:
+        """A key of Connect's JsonConverter stays an envelope, and every value in it becomes a token."""
+        walker = self._key_envelopes
+        if walker is None:
+            selectors = [
+                Selector(demand.rule, MaskField(token_domain=config.token_domain), {}, {})
+                for demand, config in self._masks
+            ]
+            selection = Selection(selectors, self._plan.token_key, self._growth, True, self._writing)
+            walker = self._key_envelopes = EnvelopeWalker(selection.root.lone(), self._texts, self._growth)
+        if not walker.finds(key):
+            return self._tokens.of(key)
+        if self.masks and walker.is_flat(key):
+            try:
+                return walker.masked(key, None) or key
+            except NotUnderstood:  # A field's type has no tokens.
+                return token_envelope(self._tokens.of(key))
+        return token_envelope(self._tokens.of(key))
 
     def _report(self, failure: NotUnderstood | None, masking: bool) -> None:
         if failure is None:

@@ -6,8 +6,9 @@ from base64 import b32decode
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.hook import TextHook
-from rivven.rules.masks import TOKEN_MASK, Mask
+from rivven.rules.masks import SHUFFLED_BYTES_MAX, TOKEN_MASK, Growth, Mask
 from rivven.rules.selection import Spot
+from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, fold, is_utf8
 from rivven.schemas.shape import Shape
 
@@ -69,6 +70,7 @@ class _AvroPlace:
         self.index = index
         self.kind: i64 = _KINDS[kind]
         self.size = size
+        self.logical = logical
         self.zero: bytes = _LOGICAL_ZEROS.get((kind, logical), b"")
         self.spot = spot
         self.mask: Mask | None = spot.mask
@@ -79,7 +81,11 @@ class _AvroPlace:
 class AvroWalker(Walker):
     """Avro has nothing that its schema does not name, so `masking` leaves nothing to drop."""
 
-    def __init__(self, shape: Shape, root: Spot, masking: bool) -> None:
+    def __init__(
+        self, shape: Shape, root: Spot, masking: bool, keys: bool = False, texts: JsonTexts | None = None
+    ) -> None:
+        self._keys = keys
+        self._texts = JsonTexts(Growth()) if texts is None else texts
         self._table = shape.table
         self._places: dict[tuple[int, Spot, str], _AvroPlace] = {}
         self._root = self._place(0, root, "")
@@ -177,7 +183,12 @@ class AvroWalker(Walker):
             return self._bytes(place, data, at)
         end = self._scalar(place, data, at)
         mask = place.mask
-        if mask is not None:
+        if mask is None:
+            return end
+        # The token of a date or a time might lie beyond what its readers can hold.
+        if mask.any_token and (kind == _LONG or kind == _INT) and not place.logical:  # noqa: SIM109
+            self._replace(data, at, end, _number_token(mask, data[at:end]))
+        else:
             mask.zero()
             self._replace(data, at, end, bytes(end - at) if kind == _REAL else b"\0")
         return end
@@ -214,11 +225,20 @@ class AvroWalker(Walker):
             text = data[start:end]
             masked = _masked_uuid(mask, text, place.zero) if len(place.zero) else mask.text(text)
             self._replace_sized(data, at, end, masked)
-        elif hook is not None:
-            new = hook.text(data[start:end], place.field)
+        elif hook is not None or self._texts.may_select(data, start, end):
+            new = self._unselected(place, data[start:end], hook)
             if new is not None:
-                self._replace_sized(data, at, end, place.zero or new)
+                self._replace_sized(data, at, end, new)
         return end
+
+    def _unselected(self, place: _AvroPlace, text: bytes, hook: TextHook | None) -> bytes | None:
+        if place.kind != _FIXED and not place.zero:
+            return self._texts.replacement(text, place.spot, hook, 0, place.field)
+        if hook is None or hook.text(text, place.field) is None:
+            return None
+        if self._keys:
+            raise NotUnderstood("a pattern matches a field that cannot become a token", place.field)
+        return place.zero or bytes(place.size)
 
     def _bytes(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
         is_fixed = place.kind == _FIXED
@@ -226,7 +246,7 @@ class AvroWalker(Walker):
         end = self._behind(place, start, place.size if is_fixed else self._number)
         new = self._new_bytes(place, data, start, end, self._hook)
         if new is not None and is_fixed:
-            self._replace(data, at, end, bytes(place.size))
+            self._replace(data, at, end, new)
         elif new is not None:
             self._replace_sized(data, at, end, new)
         return end
@@ -235,11 +255,17 @@ class AvroWalker(Walker):
         self, place: _AvroPlace, data: bytes, start: i64, end: i64, hook: TextHook | None
     ) -> bytes | None:
         mask = place.mask
-        if mask is not None:
-            mask.zero()
-            return place.zero
-        new = None if hook is None else hook.text(data[start:end], place.field)
-        return None if new is None else place.zero or new
+        if mask is None:
+            if hook is None and not self._texts.may_select(data, start, end):
+                return None
+            return self._unselected(place, data[start:end], hook)
+        if mask.any_token and place.logical in ("", "uuid"):
+            if place.kind == _BYTES:
+                return mask.text(data[start:end])
+            if place.size <= SHUFFLED_BYTES_MAX:
+                return mask.fixed(data[start:end])
+        mask.zero()
+        return bytes(place.size) if place.kind == _FIXED else place.zero
 
     def _blocks(self, place: _AvroPlace, data: bytes, at: i64, depth: i64) -> i64:
         item = self._children(place)[0]
@@ -337,13 +363,24 @@ class AvroWalker(Walker):
 def _encoded(count: i64) -> bytes:
     if count < 64:
         return _SMALL_COUNTS[count]
-    rest = count << 1
+    return _varint(count << 1)
+
+
+def _varint(rest: int) -> bytes:
     out: list[int] = []
     while rest > 127:
         out.append(rest & 127 | 128)
         rest >>= 7
     out.append(rest)
     return bytes(out)
+
+
+def _number_token(mask: Mask, encoded: bytes) -> bytes:
+    raw = 0
+    for byte in encoded[::-1]:
+        raw = raw << 7 | byte & 127
+    token = mask.number(raw >> 1 ^ -(raw & 1), 64)
+    return _varint(2 * token if token >= 0 else 2 * ~token + 1)
 
 
 def _masked_uuid(mask: Mask, text: bytes, nil: bytes) -> bytes:

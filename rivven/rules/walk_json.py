@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import re
+from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.hook import TextHook
+from rivven.rules.masks import PLAIN_MASK, Growth, Mask
 from rivven.rules.selection import Spot
 from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, fold, is_utf8, shown_name
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
+
+TEXT_LEVELS_MAX: Final = 8
+"""JSON in a text, in JSON in a text, and so on."""
 
 _QUOTE: Final = 34
 _PLUS: Final = 43
@@ -36,9 +41,17 @@ _ESCAPE: Final = re.compile(
     rb'\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|\\u[0-9a-fA-F]{4}|\\["\\/bfnrt]'
 )
 _MEANINGS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
-_NEEDS_ESCAPE: Final = re.compile(rb'["\\\x00-\x1f]')
+_NEEDS_ESCAPE: Final = re.compile(rb"[\x00-\x1f]")
 _PLAIN: Final = bytes([32 <= byte < 128 and byte not in (_QUOTE, _BACKSLASH) for byte in range(256)])
 """One for each byte that needs no second look inside a text."""
+_BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
+_OPENS: Final = bytes([byte in b'{[ \t\r\n"\\\xef' for byte in range(256)])
+"""One for each byte with which a text that holds JSON can begin."""
+_OPENING: Final = re.compile(rb'(?:[ \t\r\n"]|\\+[nrt"]|\xef\xbb\xbf)*+(?:[\[{]|\\+u(?:00[0257]|[fF][eE]))')
+_NAME: Final = re.compile(rb""""([^"]*+)"(?=\s*+:)|'([^'"]*+)'(?=\s*+:)""")
+_INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,19}")
+_TEXT_WORK: Final = 16
+_REACHED_MAX: Final = 64
 
 
 def _replaced(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
@@ -75,13 +88,13 @@ def _escaped(text: bytes) -> bytes:
     while at < size:
         byte: i64 = text[at]
         if byte < 32 or byte in (_QUOTE, _BACKSLASH):
-            return _replaced(_NEEDS_ESCAPE, _escape, text)
+            return _replaced(_NEEDS_ESCAPE, _escape, text.replace(b"\\", b"\\\\").replace(b'"', b'\\"'))
         at += 1
     return text
 
 
 def _not_json() -> NotUnderstood:
-    return NotUnderstood("it is not JSON")
+    return NotUnderstood("it is not JSON", "", True)
 
 
 def _after_space(data: bytes, at: i64) -> i64:
@@ -145,11 +158,102 @@ def _after_escape(data: bytes, at: i64) -> i64:
     return end
 
 
+class Guide:
+    """What the schema of a Connect envelope says about a value, and about the values inside it."""
+
+    def __init__(self, spot: Spot | None = None) -> None:
+        self.spot = spot
+        """It replaces the spot that the value's place would give it."""
+        self.members: dict[bytes, Guide] = {}
+        self.others: Guide | None = None
+        self.items: list[Guide] = []
+        """They repeat, if an array has more items."""
+        self.base64_zero: bytes | None = None
+        """The mask of a text that holds bytes. None for any other value."""
+        self.bits: i64 = 64
+        """The size of an integer. 0 if the value cannot become a token."""
+
+    def at(self, spot: Spot) -> Guide:
+        copy = Guide(spot)
+        copy.members, copy.others, copy.items = self.members, self.others, self.items
+        copy.base64_zero, copy.bits = self.base64_zero, self.bits
+        return copy
+
+
+class JsonTexts:
+    """Handles the texts of any format that no mask covers: masks the JSON in them, and calls the hook."""
+
+    def __init__(self, growth: Growth, selects: bool = False, patterns: TextHook | None = None) -> None:
+        """`selects` says whether any mask selects fields. `patterns` is a hook without detection."""
+        self.growth = growth
+        self.level: i64 = 0
+        self._selects = selects
+        self._patterns = patterns
+
+    def may_select(self, data: bytes, start: i64, end: i64) -> bool:
+        """False if a mask can select nothing in this text, which may still have its escapes."""
+        return self._selects and start < end and _OPENS[data[start]] != 0
+
+    def replacement(
+        self, text: bytes, spot: Spot, hook: TextHook | None, depth: i64, field: str
+    ) -> bytes | None:
+        """What replaces a text, or None if it stays. Raises NotUnderstood."""
+        new: bytes | None = None
+        patterns = None if hook is None else self._patterns
+        if (self._selects or patterns is not None) and _OPENING.match(text) is not None:
+            new = self._inside(text, spot, patterns, depth, field)
+        # A pattern may reach over several members, so the hook sees the whole text too.
+        hooked = None if hook is None else hook.text(text if new is None else new, field)
+        return new if hooked is None else hooked
+
+    def _inside(self, text: bytes, spot: Spot, hook: TextHook | None, depth: i64, field: str) -> bytes | None:
+        self.growth.spend(len(text) + _TEXT_WORK)
+        if self.level < TEXT_LEVELS_MAX:
+            body = text.removeprefix(_BYTE_ORDER_MARK)
+            self.level += 1
+            try:
+                new = JsonWalker(spot, self).part(body, spot, None, hook, depth, field)
+                return None if new is None else text[: len(text) - len(body)] + new
+            except NotUnderstood as error:
+                if not error.malformed:
+                    raise
+            finally:
+                self.level -= 1
+        if self._selects and self._names_selected(text, spot):
+            raise NotUnderstood("a text holds a selected field in JSON that is malformed or too deep", field)
+        return None
+
+    def _names_selected(self, text: bytes, spot: Spot) -> bool:
+        """Whether a text that does not parse has a selected name, in quotes and before a colon.
+
+        Its structure is unknown, so any name counts as lying inside any earlier one.
+        """
+        reached = {spot, spot.item(), spot.item().item()}
+        for _ in range(TEXT_LEVELS_MAX):
+            for found in _NAME.finditer(text):
+                name = unescaped(found[1] or found[2] or b"")
+                self.growth.spend(len(reached))
+                for member in [each.member(name, 0, len(name)) for each in reached]:
+                    if member.mask is not None or member.item().mask is not None:
+                        return True
+                    reached.add(member)
+                    reached.add(member.item())
+                if len(reached) > _REACHED_MAX:
+                    return True
+            plain = unescaped(text)
+            if len(plain) == len(text):
+                return False
+            self.growth.spend(len(text))
+            text = plain
+        return b":" in text
+
+
 class JsonWalker(Walker):
     """It needs no schema. Every duplicate of a name is a field of its own."""
 
-    def __init__(self, root: Spot) -> None:
+    def __init__(self, root: Spot, texts: JsonTexts | None = None) -> None:
         self._root = root
+        self._texts = JsonTexts(Growth()) if texts is None else texts
         self._hook: TextHook | None = None
         self._parts: list[bytes] = []
         self._folded: i64 = 0
@@ -162,8 +266,28 @@ class JsonWalker(Walker):
         self, data: bytes, start: i64, end: i64, indexes: tuple[int, ...], hook: TextHook | None
     ) -> bytes | None:
         # With a copy, the end of the bytes is the end of the value, and no loop has to look for it.
-        data = data[start:end]
-        size = self._end = end - start
+        return self.part(data[start:end], None, None, hook, 0, "")
+
+    def end_of(self, data: bytes, start: i64) -> i64:
+        """Where the member of an object ends whose value begins at `start`. For a walker without masks."""
+        self._end = len(data)
+        try:
+            return self._value(data, start, self._root, None, 1, "")
+        except IndexError:
+            raise _not_json() from None
+
+    def part(
+        self,
+        data: bytes,
+        spot: Spot | None,
+        guide: Guide | None,
+        hook: TextHook | None,
+        depth: i64,
+        field: str,
+    ) -> bytes | None:
+        """Walks JSON that lies at `spot` inside a key or value. Without a spot, it is the whole of one."""
+        size: i64 = len(data)
+        self._end = size
         self._hook = hook
         self._copied = self._folded = 0
         parts: list[bytes] = []
@@ -171,8 +295,9 @@ class JsonWalker(Walker):
         try:
             at = _after_space(data, 0)
             first: i64 = data[at]
-            spot = self._root if first in (_OBJECT, _ARRAY) else self._root.lone()
-            at = self._value(data, at, spot, 0, "")
+            if spot is None:
+                spot = self._root if first in (_OBJECT, _ARRAY) else self._root.lone()
+            at = self._value(data, at, spot, guide, depth, field)
         except IndexError:
             raise _not_json() from None
         if at < size and data[at:].strip(b" \n\r\t"):
@@ -182,19 +307,27 @@ class JsonWalker(Walker):
         parts.append(data[self._copied :])
         return b"".join(parts)
 
-    def _value(self, data: bytes, start: i64, spot: Spot, depth: i64, field: str) -> i64:
+    def _value(self, data: bytes, start: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
+        if guide is not None and guide.spot is not None:
+            spot = guide.spot
         first: i64 = data[start]
         if first == _QUOTE:
             end = self._after_text(data, start)
-            if spot.mask is not None or self._hook is not None:
-                self._text(data, start, end, spot, field)
+            if guide is not None and guide.base64_zero is not None:
+                self._base64(data, start, end, spot, guide, depth, field)
+            elif (
+                spot.mask is not None
+                or self._hook is not None
+                or self._texts.may_select(data, start + 1, end - 1)
+            ):
+                self._text(data, start, end, spot, depth, field)
             return end
         if first in (_OBJECT, _ARRAY):
             if depth >= NESTING_MAX:
-                raise NotUnderstood(f"it is nested more than {NESTING_MAX} levels deep")
+                raise NotUnderstood(f"it is nested more than {NESTING_MAX} levels deep", "", True)
             if first == _OBJECT:
-                return self._object(data, start, spot, depth + 1, field)
-            return self._array(data, start, spot, depth + 1, field)
+                return self._object(data, start, spot, guide, depth + 1, field)
+            return self._array(data, start, spot, guide, depth + 1, field)
         if first == _LOWER_N:
             if spot.mask is not None:
                 spot.mask.count()
@@ -205,23 +338,24 @@ class JsonWalker(Walker):
         else:
             end = _after_number(data, start, self._end)
         if spot.mask is not None:
-            spot.mask.zero()
-            self._splice(data, start, end, b"false" if truth else b"0")
+            self._splice(data, start, end, _masked_word(spot.mask, data, start, end, truth, guide))
         elif self._hook is not None and not truth and self._hook.number(data[start:end], field):
             self._splice(data, start, end, b"0")
         return end
 
-    def _object(self, data: bytes, at: i64, spot: Spot, depth: i64, field: str) -> i64:
+    def _object(self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
         at = _after_space(data, at + 1)
         if data[at] == _OBJECT_END:
             return at + 1
         below = field
+        inner: Guide | None = None
         while True:
             if data[at] != _QUOTE:
                 raise _not_json()
             end = self._after_text(data, at)
-            if self._escapes or self._hook is not None:
+            if self._escapes or self._hook is not None or guide is not None:
                 name = self._content(data, at, end)
+                inner = None if guide is None else guide.members.get(name, guide.others)
                 member = spot.member(name, 0, len(name))
                 below = self._name(data, at, end, name, field)
             else:
@@ -229,7 +363,9 @@ class JsonWalker(Walker):
             at = _after_space(data, end)
             if data[at] != _COLON:
                 raise _not_json()
-            at = _after_space(data, self._value(data, _after_space(data, at + 1), member, depth, below))
+            at = _after_space(
+                data, self._value(data, _after_space(data, at + 1), member, inner, depth, below)
+            )
             byte: i64 = data[at]
             if byte == _OBJECT_END:
                 return at + 1
@@ -237,15 +373,20 @@ class JsonWalker(Walker):
                 raise _not_json()
             at = _after_space(data, at + 1)
 
-    def _array(self, data: bytes, at: i64, spot: Spot, depth: i64, field: str) -> i64:
+    def _array(self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
         at = _after_space(data, at + 1)
         if data[at] == _ARRAY_END:
             return at + 1
         item = spot.item()
         if self._hook is not None:
             field += "/*"
+        inner: Guide | None = None
+        index: i64 = 0
         while True:
-            at = _after_space(data, self._value(data, at, item, depth, field))
+            if guide is not None and guide.items:
+                inner = guide.items[index % len(guide.items)]
+                index += 1
+            at = _after_space(data, self._value(data, at, item, inner, depth, field))
             byte: i64 = data[at]
             if byte == _ARRAY_END:
                 return at + 1
@@ -273,7 +414,7 @@ class JsonWalker(Walker):
                 ascii_only = False
                 at += 1
         if not ascii_only and not is_utf8(data, start, at):
-            raise NotUnderstood("a text is not UTF-8")
+            raise NotUnderstood("a text is not UTF-8", "", True)
         return at + 1
 
     def _content(self, data: bytes, start: i64, end: i64) -> bytes:
@@ -281,14 +422,48 @@ class JsonWalker(Walker):
         raw = data[start + 1 : end - 1]
         return unescaped(raw) if self._escapes else raw
 
-    def _text(self, data: bytes, start: i64, end: i64, spot: Spot, field: str) -> None:
-        replacement: bytes | None = None
-        if spot.mask is not None:
-            replacement = spot.mask.text(self._content(data, start, end))
-        elif self._hook is not None:
-            replacement = self._hook.text(self._content(data, start, end), field)
-        if replacement is not None:
-            self._splice(data, start + 1, end - 1, _escaped(replacement))
+    def _text(self, data: bytes, start: i64, end: i64, spot: Spot, depth: i64, field: str) -> None:
+        text, mask, hook = self._content(data, start, end), spot.mask, self._hook
+        new: bytes | None
+        if mask is None:
+            new = self._texts.replacement(text, spot, hook, depth, field)
+        elif (
+            hook is not None and self._texts.level and mask.shows_part and hook.text(text, field) is not None
+        ):
+            mask.count()
+            new = PLAIN_MASK.encode()  # Patterns have always hidden this, so no upgrade may show a part.
+        else:
+            new = mask.text(text)
+        if new is not None:
+            spelled = _escaped(new)
+            if len(spelled) > len(new):  # Each level of texts can double the escapes.
+                self._texts.growth.add(max(0, len(spelled) - len(new) - (end - start - 2 - len(text))))
+            self._splice(data, start + 1, end - 1, spelled)
+
+    def _base64(
+        self, data: bytes, start: i64, end: i64, spot: Spot, guide: Guide, depth: i64, field: str
+    ) -> None:
+        """A text that must still be base64 afterwards."""
+        text, mask, hook = self._content(data, start, end), spot.mask, self._hook
+        new: bytes | None = None
+        if mask is not None and mask.any_token and guide.bits:
+            new = b64encode(mask.text(text))
+        elif mask is not None:
+            mask.zero()
+            new = guide.base64_zero
+        elif hook is not None and hook.text(text, field) is not None:
+            new = guide.base64_zero
+        else:
+            try:
+                raw = b64decode(text, validate=True)
+            except ValueError:  # The schema is wrong, and must not keep masks from a text.
+                self._text(data, start, end, spot, depth, field)
+                return
+            if not guide.base64_zero and self._texts.may_select(raw, 0, len(raw)):
+                new = self._texts.replacement(raw, spot, None, depth, field)
+                new = None if new is None else b64encode(new)
+        if new is not None:
+            self._splice(data, start + 1, end - 1, new)
 
     def _name(self, data: bytes, start: i64, end: i64, name: bytes, field: str) -> str:
         """Shows a member's name to the hook, since objects also serve as maps. Returns its pointer."""
@@ -306,3 +481,12 @@ class JsonWalker(Walker):
         self._copied = end
         if len(self._parts) > self._folded + LOOSE_PARTS:
             self._folded = fold(self._parts, self._folded)
+
+
+def _masked_word(mask: Mask, data: bytes, start: i64, end: i64, truth: bool, guide: Guide | None) -> bytes:
+    """What replaces a number or a boolean."""
+    bits: i64 = 64 if guide is None else guide.bits
+    if mask.any_token and bits and _INTEGER.fullmatch(data[start:end]) is not None:
+        return str(mask.number(int(data[start:end]), bits)).encode()
+    mask.zero()
+    return b"false" if truth else b"0"

@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.hook import TextHook
-from rivven.rules.masks import Mask
+from rivven.rules.masks import Growth, Mask
 from rivven.rules.selection import Spot
+from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NESTING_MAX, NotUnderstood, Walker, is_utf8
 from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.shape import Shape
@@ -93,6 +94,7 @@ class _ProtoField:
         self.packable = self.kind == _NUMBER and row.label == "repeated"
         self.implicit = row.label == "implicit"
         self.closed = closed
+        self.is_map_key = False
         self.plain = mask is None and not row.closed
         self.zero = _varint(row.first % 2**64)
         if self.wire != _VARINT:
@@ -112,7 +114,11 @@ class _ProtoNode:
 
 
 class ProtobufWalker(Walker):
-    def __init__(self, shape: Shape, root: Spot, masking: bool) -> None:
+    def __init__(
+        self, shape: Shape, root: Spot, masking: bool, keys: bool = False, texts: JsonTexts | None = None
+    ) -> None:
+        self._keys = keys
+        self._texts = JsonTexts(Growth()) if texts is None else texts
         table = ProtobufTable(*shape.table)
         self._messages = table.messages
         self._root_rows = {tuple(indexes): row for indexes, row in table.roots}
@@ -206,9 +212,10 @@ class ProtobufWalker(Walker):
                 raise NotUnderstood("a string is not UTF-8", slot.name)
             mask = slot.mask
             if mask is None:
-                hook = self._hook
-                return None if hook is None else _hooked(hook, slot, data[start:end])
-            if kind == _STRING:
+                if self._hook is None and not self._texts.may_select(data, start, end):
+                    return None
+                return self._unselected(slot, data[start:end])
+            if kind == _STRING or mask.any_token:
                 return mask.text(data[start:end])
             mask.zero()
             return _LEFT_OUT if slot.implicit else b""
@@ -223,10 +230,22 @@ class ProtobufWalker(Walker):
             slot.mask.zero()
         return self._opaque(data, start, end, slot.name)
 
+    def _unselected(self, slot: _ProtoField, text: bytes) -> bytes | None:
+        hook = self._hook
+        if slot.is_map_key:
+            new = None if hook is None else hook.text(text, slot.name)
+        else:
+            new = self._texts.replacement(text, slot.spot, hook, 0, slot.name)
+        if new is not None and slot.kind == _STRING and not is_utf8(new, 0, len(new)):
+            raise NotUnderstood("a pattern would cut a character in two", slot.name)
+        return new
+
     def _opaque(self, data: bytes, start: i64, end: i64, name: str) -> bytes | None:
         """A replacement inside unknown bytes might break them, so the whole field goes instead."""
         hook = self._hook
         found = hook is not None and hook.text(data[start:end], name) is not None
+        if self._keys and (found or self._masking):
+            raise NotUnderstood("a mask would drop a part of the key, and so make keys equal", name)
         return _LEFT_OUT if found or self._masking else None
 
     def _size(self, data: bytes, at: i64, end: i64, name: str) -> i64:
@@ -291,14 +310,13 @@ class ProtobufWalker(Walker):
     def _entry_node(self, slot: _ProtoField, spot: Spot) -> _ProtoNode:
         """Keys stay, as the names in JSON do: masked keys would be equal, and entries would be lost."""
         rows = [FieldRow(*each) for each in MessageRow(*self._messages[slot.row.message]).fields]
-        return _ProtoNode(
-            [
-                _ProtoField(
-                    row, slot.name, spot, None if row.number == 1 else spot.mask, self._enums[row.closed]
-                )
-                for row in rows
-            ]
-        )
+        slots = [
+            _ProtoField(row, slot.name, spot, None if row.number == 1 else spot.mask, self._enums[row.closed])
+            for row in rows
+        ]
+        for each in slots:
+            each.is_map_key = each.row.number == 1
+        return _ProtoNode(slots)
 
     def _below(self, slot: _ProtoField) -> _ProtoNode:
         node = slot.node
@@ -355,42 +373,54 @@ def _masked_number(slot: _ProtoField, data: bytes, start: i64, end: i64) -> byte
     mask = slot.mask
     if mask is None:
         return None
+    if mask.any_token and slot.row.type.endswith(("32", "64")):
+        return _number_token(slot, mask, _integer(slot, data, start, end))
     mask.zero()
     # A writer leaves a zero out there. A zero that is written would tell that the value was another, or true.
     return _LEFT_OUT if slot.implicit else slot.zero
 
 
+def _number_token(slot: _ProtoField, mask: Mask, number: int) -> bytes:
+    token = mask.number(number, 64)
+    if slot.implicit:  # An absent field is zero and stays so, and no other number may become zero.
+        if number == 0:
+            return _LEFT_OUT
+        token = token or mask.number(0, 64)
+    if slot.wire != _VARINT:
+        return (token % 2**64).to_bytes(8, "little")[: len(slot.zero)]
+    if slot.row.type.startswith("sint"):
+        return _varint(2 * token if token >= 0 else 2 * ~token + 1)
+    return _varint(token % 2**64)
+
+
 def _packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
-    count = 0
+    masked = bytearray()
     while at < end:
         start = at
         at = _after_number(data, at, end, slot.wire, slot.name)
         if not slot.plain:
-            _masked_number(slot, data, start, at)
-            count += 1
-    return None if slot.mask is None else slot.zero * count
-
-
-def _hooked(hook: TextHook, slot: _ProtoField, text: bytes) -> bytes | None:
-    new = hook.text(text, slot.name)
-    if new is not None and slot.kind == _STRING and not is_utf8(new, 0, len(new)):
-        raise NotUnderstood("a pattern would cut a character in two", slot.name)
-    return new
+            masked.extend(_masked_number(slot, data, start, at) or b"")
+    return None if slot.mask is None else bytes(masked)
 
 
 def _key_text(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes:
     """The key of a map that is no string, as Protobuf's JSON spells it."""
+    number = _integer(slot, data, start, end)
+    if slot.row.type == "bool":
+        return b"true" if number else b"false"
+    return str(number).encode()
+
+
+def _integer(slot: _ProtoField, data: bytes, start: i64, end: i64) -> int:
     kind = slot.row.type
     number = _number(data, start, end) if slot.wire == _VARINT else int.from_bytes(data[start:end], "little")
-    if kind == "bool":
-        return b"true" if number else b"false"
     bits = 32 if kind.endswith("32") else 64
     number %= 1 << bits
     if kind.startswith("sint"):
         number = number >> 1 ^ -(number & 1)
     elif kind.startswith(("int", "sfixed")):
         number = _signed(number, bits)
-    return str(number).encode()
+    return number
 
 
 def _incomplete(node: _ProtoNode, seen: set[_ProtoField] | None, closing: i64, name: str) -> NotUnderstood:

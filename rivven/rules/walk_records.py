@@ -15,7 +15,7 @@ from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker, RuleCounts
 from rivven.rules.payloads import PayloadRules
 from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan
 from rivven.rules.tally import RecordRefused, Tally
-from rivven.rules.walk_json import unescaped
+from rivven.rules.walk_json import TEXT_LEVELS_MAX, unescaped
 from rivven.rules.walker import LOOSE_PARTS, NotUnderstood, fold, shown_name
 
 if TYPE_CHECKING:
@@ -195,10 +195,14 @@ class RecordWalker:
         """Whether a pattern may match. Its raw bytes tell, unless JSON's escapes hide the text."""
         if matches and self._may_match(record):
             return True
-        if b"\\" not in record:
-            return False
-        plain = unescaped(record)
-        return len(plain) != len(record) and self._may_match(plain)
+        for _ in range(TEXT_LEVELS_MAX + 1):  # JSON in a text has its own escapes.
+            plain = unescaped(record) if b"\\" in record else record
+            if len(plain) == len(record):
+                return False
+            if self._may_match(plain):
+                return True
+            record = plain
+        return False
 
     def _record(self, body: bytes, start: i64, end: i64, inspect: bool) -> None:
         head = self._at

@@ -26,10 +26,12 @@ _HARMLESS_NAME: Final = re.compile(rb"(?=.{1,64}\Z)[A-Za-z_$][A-Za-z_.-]*(?:[0-9
 class NotUnderstood(Exception):
     """Bytes that break their format or their schema. Neither text may hold any part of a value."""
 
-    def __init__(self, problem: str, field: str = "") -> None:
+    def __init__(self, problem: str, field: str = "", malformed: bool = False) -> None:
         super().__init__(problem)
         self.problem = problem
         self.field = field
+        self.malformed = malformed
+        """Whether the JSON walker could not parse the bytes, as opposed to a mask that has failed."""
 
 
 class Walker:

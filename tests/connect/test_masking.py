@@ -184,3 +184,11 @@ def test_other_transforms_are_refused(transform):
 
 def test_a_topic_has_only_the_characters_that_kafka_takes():
     assert topic_of("shop", "public", "größe 1") == "shop.public.gr__e_1"
+
+
+def test_a_name_reaches_into_json_in_a_text():
+    masks, document = masking(fields=["card"]), json.dumps({"card": CARD})
+    assert masked(masks, "text", document) == '{"card": "****"}'
+    assert masked(masks, "text", document[:-1]) == "****"
+    assert masked(masks, "text", "[note] a card") == "[note] a card"
+    assert CARD not in masked(masks, "jsonb", json.dumps({"body": document}))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from functools import cache
 from pathlib import Path
@@ -28,9 +29,11 @@ from rivven.rules.walker import NESTING_MAX
 from tests.unit.rules.harness import Rules, batch_of, is_selected
 
 MASK = MaskField(fields=("a", "/b/*/c"), headers=("h",))
+OPENING = re.compile(r'(?:[ \t\r\n"\ufeff]|\\+[nrt"])*(?:[\[{]|\\+u(?:00[0257]|[fF][eE]))')
 VALUES = (
     b'{"a":"x","b":[{"c":-1.50e+3,"d":true},null],"\\u0061":{"e":[false,"\\ud83d\\ude00\\n"]}}',
     ' [ {"a" : "é€"} , 0 ] '.encode(),
+    rb'{"t":" [{\"a\":1}]"}',
 )
 SAMPLES = (*VALUES, batch_of((b"k", VALUES[0], [("h", b"v"), ("i", None)]), None)[HEADER_BYTES:])
 
@@ -69,9 +72,29 @@ def expected(config, value, path=()):
         return Members((name, expected(config, each, (*path, name))) for name, each in value)
     if isinstance(value, list):
         return [expected(config, each, (*path, None)) for each in value]
-    if value is None or not is_selected(config, path):
-        return value
-    return {str: "****", bytes: b"0", bool: False}[type(value)]
+    if value is not None and is_selected(config, path):
+        return {str: "****", bytes: b"0", bool: False}[type(value)]
+    inner = held(value)
+    return value if inner is None else ("in a text", expected(config, inner, path))
+
+
+def held(value):
+    """The object, array or text that a text holds as JSON, or None."""
+    if not isinstance(value, str) or not OPENING.match(value):
+        return None
+    try:
+        return decoded(value.removeprefix("\ufeff").encode(errors="replace"))
+    except (ValueError, RecursionError):
+        return None
+
+
+def has_broken_json(value):
+    """Whether a text could have a field's name, in JSON that does not parse."""
+    if isinstance(value, list):
+        return any(map(has_broken_json, [each for _, each in value] if isinstance(value, Members) else value))
+    if (inner := held(value)) is not None:
+        return has_broken_json(inner)
+    return isinstance(value, str) and bool(OPENING.match(value)) and ":" in value
 
 
 @cache
@@ -88,8 +111,10 @@ def compare(masking, config, value):
         original, valid = None, False
     assert (_rules()[1].refusal(value) is None) == valid
     masked = masking.masked(value)
-    if valid and isinstance(original, list):
-        assert decoded(masked) == expected(config, original)
+    if valid and isinstance(original, list) and masked is None:
+        assert has_broken_json(original)
+    elif valid and isinstance(original, list):
+        assert expected(MaskField(), decoded(masked)) == expected(config, original)
     else:
         assert masked is None
     return valid

@@ -81,7 +81,8 @@ class PlanRunner:
         if work.startswith("read"):
             late, mark = time.thread_time() + STEP_SECONDS, work.removeprefix("read")
             masked = self._engine.read([data], work_max, STEP_BYTES, lambda: time.thread_time() > late, mark)
-            return masked.batches, dict(masked.withheld), masked.complete, tuple(masked.counts)
+            reasons = list(map(tuple, masked.reasons))
+            return masked.batches, dict(masked.withheld), masked.complete, tuple(masked.counts), reasons
         if work == "scan":
             scanned = self._engine.scan([data])
             return scanned.records, _plain(scanned.findings), scanned.unread

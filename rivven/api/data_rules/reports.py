@@ -52,10 +52,15 @@ class Reports:
             labels = OTHER_RULES if tenants else (topic, rule)
             self._metrics.rule_matched(labels, counts.records, matches)
 
-    def withheld(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
+    def withheld(
+        self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal] = ()
+    ) -> None:
+        """A report's reason is that of the first record. A damaged batch has none."""
         for rule, count in counts.items():
+            why = next((f"{each.field}: {each.problem}" for each in first if each.rule == rule), "")
+            event = _event(subject, topic, "withhold", DENIED, rule=rule)
             self._metrics.rule_applied("withheld", count)
-            self.count(_event(subject, topic, "withhold", DENIED, rule=rule), count)
+            self.count(replace(event, reason=why), count)
 
     def refused(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
         for rule, count in counts.items():

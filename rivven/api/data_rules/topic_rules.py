@@ -97,8 +97,10 @@ class TopicRules:
     async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
         """What masks make of the first batches of `data`, at least one. Reports nothing."""
         result = await self._enforcer.apply(self._topic, masks, f"read{mark}", data)
-        batches, withheld, complete, counts = result
-        return Masked(batches, withheld, complete, RuleCounts(*counts))
+        batches, withheld, complete, counts, reasons = result
+        return Masked(
+            batches, withheld, complete, RuleCounts(*counts), list(map(RecordRefusal._make, reasons))
+        )
 
     async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
         """The batches of `trial_read`, and how many records each rule withheld."""
@@ -125,11 +127,13 @@ class TopicRules:
         if records_max is not None:
             data = await _first_batches(data, records_max)
         try:
-            masked, withheld, _, counts = await self.trial_read(masks, data, mark_of(context.client_id))
+            masked, withheld, _, counts, reasons = await self.trial_read(
+                masks, data, mark_of(context.client_id)
+            )
         finally:
             context.masking_s += now() - began
         assert context.subject is not None
-        self._enforcer.reports.withheld(context.subject, self._topic, withheld)
+        self._enforcer.reports.withheld(context.subject, self._topic, withheld, reasons)
         self._enforcer.reports.matched(self._topic, counts)
         if len(masked) <= bytes_max:
             return masked

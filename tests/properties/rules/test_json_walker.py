@@ -11,7 +11,7 @@ from tests.unit.rules.harness import Rules, mutated
 
 SEEDS = seeds(10)
 NAMES = ("a", "bb", "é", "a/b", "~", "", "😀", "n" * 33)
-TEXTS = ("", "plain", 'say "\\"', "\n\t\x00", "é€😀", "/", "\x7f")
+TEXTS = ("", "plain", 'say "\\"', "\n\t\x00", "é€😀", "/", "\x7f", "[INFO] up", "{a}", "[")
 WORDS = ("0", "-0", "1.50", "1E+2", "-12e-03", "9" * 30, "true", "false", "null")
 
 
@@ -29,6 +29,8 @@ def document(rng, depth=0):
     def spaced(text):
         return rng.choice(["", "", " ", "\r\n\t"]) + text + rng.choice(["", "", " "])
 
+    if depth and rng.random() < 0.15:
+        return spaced(spelled(rng, document(rng, depth + 1)))
     kind = rng.random() + depth * 0.15
     size = range(rng.randrange(5))
     if kind < 0.6:

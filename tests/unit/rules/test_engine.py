@@ -119,7 +119,7 @@ def test_with_a_key_subject_only_selected_fields_become_tokens():
         assert rules.stored((foreign, None)).key == token(foreign)
     number = (prefixed(1, b'{"card":%s}' % CARD), None)
     assert "cannot become a token" in rules.refusal(number).problem
-    assert Rules(ON_READ, **options).seen(number).key == prefixed(1, b'{"card":0}')
+    assert CARD not in Rules(ON_READ, **options).seen(number).key
 
 
 def test_a_header_names_the_schema_before_the_prefix():

@@ -1,0 +1,225 @@
+"""Masks the envelope of Kafka Connect's JsonConverter, `{"schema": ..., "payload": ...}`, so that it parses.
+
+The schema says which texts are base64. Its own keywords must outlast a mask that selects them, such as one
+with `except`, but its defaults are data, and are masked as their fields are.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from rivven.rules.hook import TextHook
+from rivven.rules.masks import Growth
+from rivven.rules.selection import Selection, Spot
+from rivven.rules.walk_json import Guide, JsonTexts, JsonWalker
+from rivven.rules.walker import NotUnderstood
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+SCHEMA_BYTES_MAX: Final = 1 << 20
+"""A larger schema is masked as any other JSON. Decoded, a schema takes twenty times its size."""
+
+_KEPT_BYTES_MAX: Final = 32 << 10
+"""The schemas that a walker remembers. It always remembers the last one."""
+_SCHEMA_WORK: Final = 4
+
+_FIRST: Final = re.compile(rb'[ \t\r\n]*\{[ \t\r\n]*"(schema|payload)"[ \t\r\n]*:[ \t\r\n]*')
+_SECOND: Final = re.compile(rb'[ \t\r\n]*,[ \t\r\n]*"(schema|payload)"[ \t\r\n]*:[ \t\r\n]*')
+_END: Final = re.compile(rb"[ \t\r\n]*\}[ \t\r\n]*")
+
+_BITS: Final = {"int8": 8, "int16": 16, "int32": 32, "int64": 64}
+_TYPES: Final = (*_BITS, "float", "double", "boolean", "bytes", "string", "array", "map", "struct")
+_DECIMALS: Final = ("org.apache.kafka.connect.data.Decimal", "io.debezium.data.VariableScaleDecimal")
+# The names that converters and transforms act on. Any other name is a text in which data could stand.
+_KNOWN_NAME: Final = re.compile(
+    r"(?!.*[0-9]{5})(?:(?:org\.apache\.kafka\.connect|io\.debezium)\.[\w.]+|[\w.-]+\.(?:Envelope|Key|Value))"
+)
+_SMALL_NUMBER: Final = re.compile(r"-?[0-9]{1,3}")
+
+
+def may_be_envelope(data: bytes, start: i64, end: i64) -> bool:
+    if end - start < 20:
+        return False
+    if data[start] == 123 and data[start + 1] == 34:  # Most records are told by their first name's letter.
+        letter: i64 = data[start + 2]
+        if letter != 115 and letter != 112:
+            return False
+    return _FIRST.match(data, start, end) is not None
+
+
+def token_envelope(token: bytes) -> bytes:
+    """Stands for a key whose fields cannot all become tokens."""
+    return b'{"schema":{"type":"string","optional":false},"payload":"' + token + b'"}'
+
+
+class _Schema:
+    def __init__(self, text: bytes, own: Guide, payload: Guide) -> None:
+        self.text = text
+        self.own = own
+        self.payload = payload
+        self.masked: bytes | None = None
+
+
+class EnvelopeWalker:
+    """Call `finds`, and then `masked` if that has found an envelope."""
+
+    def __init__(self, root: Spot, texts: JsonTexts, growth: Growth) -> None:
+        self._schema_spot = root.member(b"schema", 0, 6)
+        self._payload_spot = root.member(b"payload", 0, 7)
+        self._growth = growth
+        self._nothing = Selection().root
+        self._stays = Guide(self._nothing)
+        self._skipping = JsonWalker(self._nothing)
+        self._walker = JsonWalker(root, texts)
+        self._known: dict[bytes, _Schema] = {}
+        self._known_bytes: i64 = 0
+        self._schema = _Schema(b"null", self._stays, Guide())
+        self._schema_at: i64 = 0
+        self._payload_at: i64 = 0
+        self._payload_end: i64 = 0
+
+    def finds(self, data: bytes) -> bool:
+        """Whether `data` has exactly these two members, and a schema that the converter could take."""
+        first = _FIRST.match(data)
+        if first is None or b'"schema"' not in data:
+            return False
+        try:
+            second = _SECOND.match(data, self._member(data, first))
+            if second is None or second[1] == first[1]:
+                return False
+            return _END.fullmatch(data, self._member(data, second)) is not None
+        except ValueError:
+            return False
+        except NotUnderstood as error:
+            if error.malformed:
+                return False
+            raise
+
+    def masked(self, data: bytes, hook: TextHook | None) -> bytes | None:
+        """What replaces the envelope, or None if it stays. Raises NotUnderstood."""
+        schema, walker = self._schema, self._walker
+        text = schema.masked
+        if text is None or hook is not None:
+            text = walker.part(schema.text, self._schema_spot, schema.own, hook, 1, "/schema") or schema.text
+            if hook is None:
+                schema.masked = text
+        start, end = self._payload_at, self._payload_end
+        payload = walker.part(data[start:end], self._payload_spot, schema.payload, hook, 1, "/payload")
+        if payload is None and text == schema.text:
+            return None
+        payload = data[start:end] if payload is None else payload
+        at, stop = self._schema_at, self._schema_at + len(schema.text)
+        if at < start:
+            return b"".join([data[:at], text, data[stop:start], payload, data[end:]])
+        return b"".join([data[:start], payload, data[end:at], text, data[stop:]])
+
+    def is_flat(self, data: bytes) -> bool:
+        """Whether the payload is a scalar, or has only declared scalars. Other names in it could be data."""
+        text = data[self._payload_at : self._payload_end]
+        if text[:1] != b"{" or len(text) > SCHEMA_BYTES_MAX:
+            return text[:1] not in (b"{", b"[")
+        declared = self._schema.payload.members
+        members = json.loads(text, object_pairs_hook=list, parse_int=str)
+        return all(
+            name.encode(errors="replace") in declared and not isinstance(value, list)
+            for name, value in members
+        )
+
+    def _member(self, data: bytes, name: re.Match[bytes]) -> i64:
+        """Notes the value behind `name`, and returns where it ends."""
+        at: i64 = name.end()
+        if name[1] == b"payload":
+            self._payload_at = at
+            self._payload_end = self._skipping.end_of(data, at)
+            return self._payload_end
+        self._schema_at = at
+        if data[at : at + len(self._schema.text)] != self._schema.text:
+            text = data[at : self._skipping.end_of(data, at)]
+            self._schema = self._known.get(text) or self._parsed(text)
+        return at + len(self._schema.text)
+
+    def _parsed(self, text: bytes) -> _Schema:
+        """Raises ValueError for what is no schema."""
+        if len(text) > SCHEMA_BYTES_MAX:
+            raise ValueError
+        self._growth.spend(_SCHEMA_WORK * len(text))
+        own, payload = self._stays, Guide()
+        if text != b"null":
+            own, payload = self._guides(json.loads(text, object_pairs_hook=_unique), self._payload_spot, "")
+        self._known_bytes += len(text)
+        if self._known_bytes > _KEPT_BYTES_MAX:
+            self._known.clear()
+            self._known_bytes = len(text)
+        schema = self._known[text] = _Schema(text, own, payload)
+        return schema
+
+    def _guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
+        """The guide through a schema itself, and that through its values, which are at `spot`."""
+        if not isinstance(schema, dict) or schema.get("type") not in _TYPES:
+            raise ValueError
+        kind, name = schema["type"], _text(schema.get("name"))
+        own, value = self._keywords(schema), Guide()
+        if spot.mask is not None and self._schema_spot.mask is None:
+            own.spot = spot  # The `doc` and `parameters` of a selected field can quote its values.
+        if kind == "bytes":  # A decimal needs at least one byte.
+            value.base64_zero = b"AA==" if name in _DECIMALS or parent in _DECIMALS else b""
+        # A token would be no valid date, time or decimal.
+        value.bits = 0 if name and kind != "string" and _KNOWN_NAME.fullmatch(name) else _BITS.get(kind, 64)
+        if kind == "struct":
+            fields = own.members[b"fields"] = Guide()
+            if not isinstance(schema.get("fields"), list):
+                raise ValueError
+            for each in schema["fields"]:
+                if not isinstance(each, dict) or not isinstance(each.get("field"), str):
+                    raise ValueError
+                field = each["field"].encode()
+                inner, value.members[field] = self._guides(each, spot.member(field, 0, len(field)), name)
+                inner.members[b"field"] = self._stays
+                fields.items.append(inner)
+        elif kind == "array":
+            own.members[b"items"], item = self._guides(schema.get("items"), spot.item(), "")
+            value.items.append(item)
+        elif kind == "map":  # With keys that are no texts, it is an array of pairs.
+            named = isinstance(schema.get("keys"), dict) and schema["keys"].get("type") == "string"
+            below = spot.item() if named else spot.item().item()
+            own.members[b"keys"], key = self._guides(schema.get("keys"), below, "")
+            own.members[b"values"], entry = self._guides(schema.get("values"), below, "")
+            pair = Guide()
+            pair.items += [key, entry]
+            value.items.append(pair)
+            value.others = entry
+        own.members[b"default"] = value.at(spot)
+        return own, value
+
+    def _keywords(self, schema: dict[str, Any]) -> Guide:
+        """Keeps the keywords that the converter needs, where their values are too plain to be data."""
+        own = Guide()
+        own.members[b"type"] = self._stays
+        if isinstance(schema.get("optional"), bool):
+            own.members[b"optional"] = self._stays
+        if isinstance(schema.get("version"), int) and 0 <= schema["version"] < 100:
+            own.members[b"version"] = self._stays
+        if _KNOWN_NAME.fullmatch(_text(schema.get("name"))):
+            own.members[b"name"] = self._stays
+        parameters = schema.get("parameters")
+        if isinstance(parameters, dict) and schema.get("name") in _DECIMALS:
+            kept = own.members[b"parameters"] = Guide()
+            for name in ("scale", "connect.decimal.precision"):
+                if _SMALL_NUMBER.fullmatch(_text(parameters.get(name))):
+                    kept.members[name.encode()] = self._stays
+        return own
+
+
+def _text(value: object) -> str:
+    return value if isinstance(value, str) and len(value) <= 512 else ""
+
+
+def _unique(members: list[tuple[str, Any]]) -> dict[str, Any]:
+    """A guide would keep both of two members with one name, although only the last was looked at."""
+    found = dict(members)
+    if len(found) < len(members):
+        raise ValueError
+    return found

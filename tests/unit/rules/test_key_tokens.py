@@ -1,0 +1,122 @@
+"""Different keys stay different under a mask, or their records are withheld."""
+
+import json
+
+import pytest
+
+from rivven.rules.masks import Tokenizer
+from rivven.rules.rule import MaskField, TextPattern
+from rivven.schemas.shape import Shape
+from tests.unit.rules.harness import TOKEN_KEY, Rules, batch_of, prefixed, token
+from tests.unit.rules.test_engine import shape
+from tests.unit.rules.test_walk_avro import read, written
+from tests.unit.rules.test_walk_protobuf import INTEGERS, library
+from tests.unit.schemas.test_avro import decimal, enum, fixed, logical
+
+IDS = MaskField(fields=("id",))
+TOKENS = Tokenizer(TOKEN_KEY, "")
+
+
+def key_rules(known, config=IDS):
+    return Rules(config, shapes={1: known}, subjects={"t-key": (1,)})
+
+
+def seen(rules, key):
+    record = rules.seen((prefixed(1, key), None))
+    return record and record.key[5:]
+
+
+def avro_key(kind):
+    fields = [{"name": "id", "type": kind}, {"name": "region", "type": "int"}]
+    schema = {"type": "record", "name": "Key", "fields": fields}
+    return schema, key_rules(shape("AVRO", json.dumps(schema)))
+
+
+def test_the_tokens_of_numbers_are_a_permutation_that_fits_every_type():
+    small = [TOKENS.of_number(each, 8) for each in range(-128, 128)]
+    assert sorted(small) == list(range(-128, 128)) != small
+    for least, beyond in ((0, 31), (2**31, 32), (2**32, 53), (2**53, 63), (2**63, 64)):
+        numbers = [*range(least, least + 20), 2**beyond - 1]
+        tokens = {TOKENS.of_number(each, 64) for each in numbers}
+        assert len(tokens) == len(numbers) and tokens.isdisjoint(numbers)
+        assert all(least <= each < 2**beyond for each in tokens)
+    others = (Tokenizer(TOKEN_KEY, "other"), Tokenizer(b"other", ""))
+    assert len({each.of_number(7, 64) for each in (TOKENS, *others)}) == 3
+
+
+def test_the_token_of_a_number_never_changes():
+    assert [TOKENS.of_number(each, 64) for each in (7, -7, 2**40)] == [
+        1929115043,
+        -231770788,
+        4865560700812797,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        ("int", [0, 1, 2, -1, 2**31 - 1, -(2**31)]),
+        (["null", "long"], [1, 2**63 - 1, -(2**63)]),
+        ("bytes", [b"", b"a", b"b"]),
+        (fixed(3), [b"abc", b"abd", bytes(3)]),
+    ],
+)
+def test_avro_keeps_the_type(kind, values):
+    schema, rules = avro_key(kind)
+    keys = [read(schema, seen(rules, written(schema, {"id": each, "region": 5}))) for each in values]
+    tokens = {key["id"] for key in keys}
+    assert len(tokens) == len(values) and tokens.isdisjoint(values)
+    assert {key["region"] for key in keys} == {5}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("boolean", b"\1"),
+        ("float", bytes(4)),
+        (enum("A", "B"), b"\2"),
+        (decimal(9, 2), b"\2\1"),
+        (logical("int", "date"), b"\2"),
+    ],
+)
+def test_a_type_without_tokens_is_withheld_with_the_reason(kind, value):
+    masked = avro_key(kind)[1].read(batch_of((prefixed(1, value + b"\2"), None)))
+    assert masked.withheld == {"r0": 1} and "would make keys equal" in masked.reasons[0].problem
+
+
+@pytest.mark.parametrize("kind", INTEGERS)
+def test_protobuf_has_the_same_tokens(kind):
+    text = f'syntax = "proto3"; package t; message Root {{ {kind} id = 1; repeated {kind} ids = 2; }}'
+    rules, message = key_rules(shape("PROTOBUF", text), MaskField(fields=("id", "ids"))), library(text)
+    bits, signed = int(kind[-2:]), kind.startswith(("int", "s"))
+    for number in (7, -7, -(2 ** (bits - 1))) if signed else (7, 2**bits - 1):
+        key = seen(rules, b"\0" + message(id=number, ids=[number, 0]).SerializeToString())
+        expected = TOKENS.of_number(number, 64)
+        assert message.FromString(key[1:]) == message(id=expected, ids=[expected, TOKENS.of_number(0, 64)])
+
+
+def test_protobuf_withholds_a_key_that_would_lose_a_part():
+    rules = key_rules(shape("PROTOBUF", 'syntax = "proto3"; message K { bool id = 1; bytes b = 2; }'))
+    assert seen(rules, b"\0\x12\1a") == b"\0\x12\1a"
+    assert seen(rules, b"\0\x08\1") is None and seen(rules, b"\0\x18\1") is None
+
+
+def test_json_and_lone_keys():
+    rules, seven = key_rules(Shape("JSON", None)), TOKENS.of_number(7, 64)
+    assert json.loads(seen(rules, b'{"id":[7,"a",null],"n":7}')) == {
+        "id": [seven, token(b"a").decode(), None],
+        "n": 7,
+    }
+    assert json.loads(seen(rules, b"7")) == seven
+    assert read("long", seen(key_rules(shape("AVRO", '"long"')), b"\x0e")) == seven
+    for word in (b"1.5", b"1e3", b"true", b"-0", b"9" * 20, b"9" * 5000):
+        assert seen(rules, b'{"id":%s}' % word) is None
+
+
+def test_a_pattern_makes_no_part_of_a_key_zero():
+    cards = MaskField(patterns=(TextPattern("credit_card"),))
+    assert seen(key_rules(Shape("JSON", None), cards), b'{"id":4111111111111111}') is None
+    assert (
+        seen(key_rules(shape("AVRO", json.dumps(avro_key(fixed(16))[0])), cards), b"4" + b"1" * 15 + b"\2")
+        is None
+    )
