@@ -23,6 +23,7 @@ from rivven.rules.masks import Growth
 from rivven.rules.rule import MaskField
 from rivven.rules.selection import Selection, dotted_names
 from rivven.rules.versions import VersionedMask, selection_of
+from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.schema import JSON, PROTOBUF, InvalidSchema, MissingExtra, SchemaSource
 from rivven.schemas.shape import Shape
@@ -104,13 +105,13 @@ class _TopicFields:
         for schema_id in (*ids, *self._given.others):
             self._keep_time()
             paths += self._graphs[schema_id].visit(selection.root)
-        walkers = {}
+        walkers, texts = {}, JsonTexts(Growth(), selects=True)
         for schema_id, payload in self._given.samples:
             self._keep_time()
             shape, indexes = self._shapes.get(schema_id, _PLAIN_JSON), MessageIndexes()
             with suppress(NotUnderstood):
                 if schema_id not in walkers:
-                    walkers[schema_id] = walker_of(shape, selection.root, True)
+                    walkers[schema_id] = walker_of(shape, selection.root, True, False, texts)
                 path = indexes.read(payload, 0, len(payload)) if shape.type == PROTOBUF else ()
                 walkers[schema_id].walk(payload, indexes.end, len(payload), path, None)
         return paths
