@@ -172,3 +172,12 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: A worker process could not start, so compaction and look-ups by time fail.
+        - alert: RivvenRuleMatchesLess
+          # A rule that hardly ever matches, such as a detection that finds little, has no usual rate.
+          expr: >-
+            sum by (topic, rule) (rate(rivven_rule_matches_total[10m])) / sum by (topic, rule) (rate(rivven_rule_seen_records_total[10m]))
+            < 0.7 * (sum by (topic, rule) (rate(rivven_rule_matches_total[1d] offset 10m)) / sum by (topic, rule) (rate(rivven_rule_seen_records_total[1d] offset 10m)) > 0.1)
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A rule on data matches far fewer values per record than it did during the last day.

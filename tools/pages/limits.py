@@ -561,6 +561,28 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "the oldest is forgotten",
         ),
         L("levels of nesting in a key or value", "rules.walker:NESTING_MAX", NOT_UNDERSTOOD),
+        L(
+            "levels of JSON inside texts",
+            "rules.walk_json:TEXT_LEVELS_MAX",
+            "deeper JSON that has a selected name is withheld or refused",
+        ),
+        L(
+            "places that the names in a text with malformed JSON reach",
+            "rules.walk_json:_REACHED_MAX",
+            NOT_UNDERSTOOD,
+        ),
+        L(
+            "the schema in a Connect envelope",
+            "rules.envelopes:SCHEMA_BYTES_MAX",
+            "it is masked as plain JSON",
+            "bytes",
+        ),
+        L("a selected `fixed` in an Avro key", "rules.masks:SHUFFLED_BYTES_MAX", NOT_UNDERSTOOD, "bytes"),
+        L(
+            "pairs of topic and rule in a node's metrics",
+            "telemetry.metrics:RULE_SERIES_MAX",
+            "the one that was idle longest is dropped",
+        ),
         L("headers of a record under rules", "rules.walk_records:RECORD_HEADERS_MAX", NOT_UNDERSTOOD),
         L(
             "processor time of the rules for one batch",

@@ -40,6 +40,7 @@ REFUSES_NOBODY = {
     "schemas.avro.compatibility:MESSAGES_MAX": "the same",
     "schemas.avro.compatibility:_PATH_LENGTH_MAX": "how much of a field's path a message has",
     "rules.walk_avro:*POINTER*": "the same",
+    "rules.envelopes:_KEPT_BYTES_MAX": "how many schemas are remembered; others are parsed again",
     "rules.check_json:*": "how far a look for warnings goes",
     "rules.field_paths:*": "the same",
     "rules.unmatched:*": "the same",
