@@ -99,3 +99,9 @@ def test_a_pattern_that_gives_way_is_reported():
     alone = MaskField(fields=("cards.card_no",), mask_patterns=patterns | {"card_no": "x"})
     assert not verdict(alone, "AVRO").overruled and not unused_mask_patterns(alone)
     assert verdict(MaskField(fields=("cards",), mask_patterns=patterns), "AVRO").overruled
+
+
+def test_a_name_inside_json_in_a_text_counts():
+    samples = [(-1, json.dumps({"payload": json.dumps({"card": {"pan": "x"}})}).encode())]
+    config = MaskField(fields=("pan", "card.pan", "/payload/card", "pam"))
+    assert misses(config, samples=samples) == [("field", "pam", "pan")]
