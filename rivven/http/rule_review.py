@@ -22,6 +22,7 @@ from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.kafka import Kafka, stored_topic
 from rivven.http.mask_review import MaskReview
 from rivven.log.workers import WorkerPool
+from rivven.protocol.namespaces import local
 from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
 from rivven.types import WILDCARD, Operation, ResourceType
@@ -143,13 +144,17 @@ async def _plain_in_the_bucket(
 ) -> list[str]:
     """Whoever reads the bucket gets such a topic's records without its masks on read."""
     masks = [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
-    cover, found = TopicCover(masks), list[str]()
-    async for some in this_turn().slices(list(metadata.image.topics.values()) if masks else (), 200):
-        for topic in some:
-            if topic.configs.get("remote.storage.enable") != "true" or not call.owns(topic.name):
+    cover, topics, found = TopicCover(masks), metadata.image.topics, list[str]()
+    tiered: set[str] = set()
+    async for some in this_turn().slices(list(topics.values()) if masks else (), 200):
+        tiered |= {local(each.name) for each in some if each.configs.get("remote.storage.enable") == "true"}
+    async for names in this_turn().slices(sorted(tiered), 50):
+        for name in names:  # Each is looked up as the caller's own topic of that name.
+            topic = topics.get(stored := stored_topic(call, name))
+            if topic is None or is_imported(call, stored) or not _sees(call, stored):
                 continue
-            if not metadata.topic_config(topic).encryption_enabled and _sees(call, topic.name):
-                name = call.local(topic.name)
+            config = metadata.topic_config(topic)
+            if config.remote_storage_enable and not config.encryption_enabled:
                 text = f"{name} goes to the bucket unencrypted, and no mask on read holds there"
                 found += [f"rule {rule.name}: {text}" for rule in cover.of(name)[:1]]
     return found[: WARNINGS_MAX // 4]
