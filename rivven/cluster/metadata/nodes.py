@@ -44,7 +44,7 @@ THROTTLE_LEVEL = 5
 TIERS_LEVEL = 6
 """From this level on, every node knows that a log may have a remote part."""
 
-LEVELS = (1, 6)
+LEVELS = (1, 7)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""
 
