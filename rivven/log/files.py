@@ -102,6 +102,12 @@ class Files(Protocol):
         """Bytes of a file, without opening it."""
         ...
 
+    def modified_ms(self, path: str) -> int:
+        """When a file was last written."""
+        ...
+
+    def set_modified_ms(self, path: str, time_ms: int) -> None: ...
+
     def make_directory(self, path: str) -> None:
         """Create one directory, readable only by its owner. Its parent must exist, it must not."""
         ...
@@ -354,6 +360,12 @@ class OsFiles:
     def size(self, path: str) -> int:
         return os.stat(path).st_size
 
+    def modified_ms(self, path: str) -> int:
+        return os.stat(path).st_mtime_ns // 1_000_000
+
+    def set_modified_ms(self, path: str, time_ms: int) -> None:
+        os.utime(path, ns=(time_ms * 1_000_000,) * 2)
+
     def make_directory(self, path: str) -> None:
         os.mkdir(path, 0o700)
 
@@ -549,6 +561,12 @@ class SharingFiles:
 
     def size(self, path: str) -> int:
         return self._files.size(path)
+
+    def modified_ms(self, path: str) -> int:
+        return self._files.modified_ms(path)
+
+    def set_modified_ms(self, path: str, time_ms: int) -> None:
+        self._files.set_modified_ms(path, time_ms)
 
     def make_directory(self, path: str) -> None:
         self._files.make_directory(path)

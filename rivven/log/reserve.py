@@ -186,6 +186,12 @@ class ReservedFiles:
     def size(self, path: str) -> int:
         return self._files.size(path)
 
+    def modified_ms(self, path: str) -> int:
+        return self._files.modified_ms(path)
+
+    def set_modified_ms(self, path: str, time_ms: int) -> None:
+        self._files.set_modified_ms(path, time_ms)
+
     def make_directory(self, path: str) -> None:
         self._reserve.room_for(path, 0, partial(self._files.make_directory, path))
 

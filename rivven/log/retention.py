@@ -1,7 +1,8 @@
 """Deciding where a log starts: by age, by size or on request.
 
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
-at or above the high watermark is deleted.
+at or above the high watermark is deleted. A segment is as old as its largest timestamp. It is as old as its
+file if it has no timestamp, or if that lies in the future and the bucket keeps the records.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ def _nothing_is_due(log: PartitionLog, now_ms: int) -> bool:
     age_max, size_max = log.config.local_retention
     small = size_max < 0 or log.size_bytes <= size_max
     young = age_max < 0 or (log.oldest_timestamp >= 0 and log.oldest_timestamp + age_max >= now_ms)
-    return small and young
+    return small and young and not (log.config.remote_storage_enable and log.oldest_timestamp > now_ms)
 
 
 async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
@@ -123,11 +124,15 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) ->
     """Where the log begins once expired segments are gone; rolls when even the active one is expired."""
     age_max, size_max = log.config.local_retention
     excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
-    start = log.log_start_offset
+    start, stays_remote = log.log_start_offset, log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
         end = loaded.end_of(number, log.log_end_offset)
-        too_old = age_max >= 0 and _expired(segment, now_ms - age_max)
+        too_old = age_max >= 0 and _expired(log, segment, now_ms, stays_remote=stays_remote)
         too_much = size_max >= 0 and excess >= segment.end_position > 0
+        if not (too_old or segment.end_position):
+            # An emptied segment goes with a later one. Moving the start for it alone would reset the
+            # consumers whose offsets lie in it.
+            continue
         if end > log.committed_end or not (too_old or too_much):
             break
         if segment is loaded.active:
@@ -155,5 +160,18 @@ def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
     return log.size_bytes - sum(segment.end_position for segment in tail) + position
 
 
-def _expired(segment: Segment, before_ms: int) -> bool:
-    return 0 <= segment.max_timestamp < before_ms
+def _expired(log: PartitionLog, segment: Segment, now_ms: int, *, stays_remote: bool) -> bool:
+    time_ms = segment.max_timestamp
+    if time_ms == UNKNOWN_TIMESTAMP:
+        return False
+    if time_ms < 0 or (stays_remote and time_ms > now_ms):
+        if segment.written_position < segment.end_position:
+            return False  # The file's time does not cover the queued batches.
+        if segment is log.usable().active and not segment.end_position:
+            return False  # It may have no file yet.
+        try:
+            time_ms = log.context.files.modified_ms(segment.data.path)
+        except OSError as error:
+            log.context.log_error(f"{log!r}: {error}")
+            return False
+    return time_ms < now_ms - log.config.local_retention[0]

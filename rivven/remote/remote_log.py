@@ -56,6 +56,8 @@ class RemoteLog(HeadWriter):
         """An offset at which the bucket has another batch than the local log."""
         self._asked_start = 0
         self._oldest: tuple[ManifestHead, Piece | None] | None = None
+        self._upload_times: dict[str, int] = {}
+        """By key, for the pieces without a timestamp at which retention waits."""
 
     def close(self) -> None:
         """The cache keeps nothing of a partition that is not led here, such as a shredded one."""
@@ -263,17 +265,35 @@ class RemoteLog(HeadWriter):
         excess = head.size + local - config.retention_bytes
         before_ms = self.store.clock.now_ms() - config.retention_ms
 
-        def expired(piece: Piece) -> bool:
-            too_old = config.retention_ms >= 0 and (0 <= piece.max_timestamp < before_ms or not piece.size)
-            return too_old or (config.retention_bytes >= 0 and excess >= piece.size)
+        async def expired(piece: Piece) -> bool:
+            if config.retention_bytes >= 0 and excess >= piece.size:
+                return True
+            return config.retention_ms >= 0 and await self._time_of(piece) < before_ms
 
         if self._oldest is None or self._oldest[0].pages[:1] != head.pages[:1] or not head.pages:
             self._oldest = head, await self.piece_at(0)  # It is kept, so that waiting reads no page.
         start, piece = head.start, self._oldest[1]
-        while piece is not None and expired(piece) and piece.end_offset <= log.high_watermark():
-            start, excess = piece.end_offset, excess - piece.size
-            piece = await self.piece_at(start)
+        while piece is not None:
+            is_expired = await expired(piece)
+            if piece.end_offset > log.high_watermark() or (piece.size and not is_expired):
+                break
+            if is_expired:  # Otherwise the piece is empty, and goes with a later one like an empty segment.
+                start, excess = piece.end_offset, excess - piece.size
+            piece = await self.piece_at(piece.end_offset)
+        if start > head.start:
+            self._upload_times.clear()
         return start
+
+    async def _time_of(self, piece: Piece) -> int:
+        """The largest timestamp of a piece. A piece without one is as old as its object."""
+        if piece.max_timestamp >= 0:
+            return piece.max_timestamp
+        if (key := self.key(piece)) not in self._upload_times:
+            with self.store.reporting("listing"):
+                found = await self.store.bucket.list(key)
+            # A lost object may be put back, so its retention begins now.
+            self._upload_times[key] = found[0].modified_ms if found else self.store.clock.now_ms()
+        return self._upload_times[key]
 
     async def expire(self) -> None:
         """Save the start that the replica or retention asks for."""

@@ -12,7 +12,7 @@ import errno
 import os
 import posixpath
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from rivven.log.files import Buffer, OpenMode
@@ -54,6 +54,8 @@ class CrashFiles:
         self.powered = True
         self.syncfs = True
         """Whether `sync_all` is supported."""
+        self.now_ms: Callable[[], int] = lambda: 0
+        """The clock for the modification times of files."""
         self._root = Directory()
         self._locks: set[str] = set()
         self._generation = 0
@@ -118,6 +120,7 @@ class CrashFiles:
                 raise _error(errno.ENOENT, path)
             self._operate("create", path)
             node = Inode()
+            node.modified_ms = self.now_ms()
             directory.change((name, node))
         elif mode == "new":
             raise _error(errno.EEXIST, path)
@@ -136,6 +139,12 @@ class CrashFiles:
 
     def size(self, path: str) -> int:
         return len(self._file(path).content)
+
+    def modified_ms(self, path: str) -> int:
+        return self._file(path).modified_ms
+
+    def set_modified_ms(self, path: str, time_ms: int) -> None:
+        self._file(path).modified_ms = time_ms
 
     def make_directory(self, path: str) -> None:
         directory, name = self._parent(path)
@@ -258,6 +267,7 @@ class CrashFiles:
         before = len(node.content)
         if length:
             node.write(data[:length], position)
+            node.modified_ms = self.now_ms()
         self._used_bytes += len(node.content) - before
         if fault is not None and fault.error:
             raise _error(fault.error, path)

@@ -19,13 +19,14 @@ VERSIONS_MAX = 4
 class Inode:
     """The content of one file as it reads now and as the disk has it, with older versions of dirty pages."""
 
-    __slots__ = ("content", "dirty", "sized", "stable")
+    __slots__ = ("content", "dirty", "modified_ms", "sized", "stable")
 
     def __init__(self) -> None:
         self.content = bytearray()
         self.stable = b""
         self.dirty: dict[int, list[bytes]] = {}
         self.sized = False
+        self.modified_ms = 0
 
     def page(self, number: int) -> bytes:
         return bytes(self.content[number * PAGE_BYTES : (number + 1) * PAGE_BYTES])

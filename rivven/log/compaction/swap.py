@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from struct import Struct
 
@@ -67,9 +68,23 @@ def swap_path(directory: str, base_offset: int, end_offset: int) -> str:
 def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
     """Switch to the new segment and return the path that it has until `finish`. Raises OSError."""
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)
+    if prepared.max_timestamp < 0:
+        with suppress(OSError):  # With its own time, the segment merely expires later.
+            _inherit_time(files, directory, prepared)
     files.rename(prepared.path, path)
     files.sync_directory(directory)
     return path
+
+
+def _inherit_time(files: Files, directory: str, prepared: PreparedSegment) -> None:
+    """Retention judges a segment without timestamps by its file's time, which a rewrite must not renew."""
+    times = [
+        files.modified_ms(f"{directory}/{match[0]}")
+        for match in map(_segment_name.fullmatch, files.list(directory))
+        if match and match[2] == "log" and prepared.base_offset <= int(match[1]) < prepared.end_offset
+    ]
+    if times:
+        files.set_modified_ms(prepared.path, max(times))
 
 
 def finish(files: Files, directory: str, base_offset: int, end_offset: int) -> None:

@@ -116,6 +116,7 @@ class Broker:
         self.files = CrashFiles() if files is None else files
         self.config = TopicConfig() if config is None else config
         self.clock = ManualClock(NOW) if clock is None else clock
+        self.files.now_ms = self.clock.now_ms
         self.threads = StepThreads()
         self.directory = LogDirectory.open(
             ROOT,
