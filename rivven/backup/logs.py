@@ -32,13 +32,16 @@ from rivven.records.record import Record
 from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
 from rivven.remote.piece import ENDED
+from rivven.shards.journal import read_headers
+from rivven.shards.pools import charged
 
 Ends = Callable[[str | UUID, int], int | None]
 """The end of a partition after the restore, by its topic's name or id. None if there is no such partition."""
 
 
 class GroupOffsets:
-    """Finds the positions of groups that lie beyond the restored records. They would skip new ones."""
+    """Finds the positions of groups that would skip records: those beyond the restored end, and those in
+    another topic of the same name. An offset of an older version has no topic id, and goes by the name."""
 
     def __init__(self, ends: Ends) -> None:
         self._ends = ends
@@ -48,9 +51,10 @@ class GroupOffsets:
     def see(self, record: Record) -> None:
         assert record.key is not None
         self.capped.pop(record.key, None)
-        match event := stored_records.decode(JournalRecord(record.key, record.value)):
+        stored = charged(JournalRecord(record.key, record.value), *read_headers(record))
+        match event := stored_records.decode(stored):
             case OffsetStored(_, topic, partition, committed):
-                if (end := self._ends(topic, partition)) is None:
+                if (end := self._ends(committed.topic_id or topic, partition)) is None:
                     self.capped[record.key] = record._replace(value=None)
                 elif committed.offset > end:
                     self._cap(

@@ -282,6 +282,13 @@ class ExpireOffsets(Struct, frozen=True):
     group_ids: tuple[str, ...]
 
 
+class MatchTopicIds(Struct, frozen=True):
+    """Remove these groups' offsets that belong to an earlier topic of the same name, and give those without
+    a topic id the present one; answered with None."""
+
+    group_ids: tuple[str, ...]
+
+
 class ForgetTopics(Struct, frozen=True):
     """Remove at most `limit` offsets of these deleted topics; answered with the number removed."""
 

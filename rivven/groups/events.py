@@ -27,6 +27,8 @@ class CommittedOffset(NamedTuple):
     expire_ms: int = -1
     principal: str = ""
     """Whose share of the pool it uses. The other durable events name theirs in the same way."""
+    topic_id: UUID | None = None
+    """The offset does not count for another topic of the same name. Older versions stored none."""
 
 
 class GroupRemoved(Struct, frozen=True):

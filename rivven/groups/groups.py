@@ -35,6 +35,7 @@ from rivven.groups.commands import (
     JoinReply,
     LeaveGroup,
     ListGroups,
+    MatchTopicIds,
     MemberDescription,
     MemberRefused,
     MemberRequest,
@@ -359,7 +360,7 @@ class GroupMachine:
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
         expire_ms = min(now_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
-        events, codes = [], []
+        events, codes, topics = [], [], self._image().topics
         allowance = Allowance(self.offsets_of(command.group_id), self._room, command.producer is not None)
         for offset in command.offsets:
             if not offsets.metadata_fits(offset.metadata, self._settings):
@@ -367,8 +368,9 @@ class GroupMachine:
                 continue
             # The layout with an expiry has no leader epoch; the versions that ask for one send none.
             epoch = offset.leader_epoch if expire_ms < 0 else -1
+            topic_id = topics[offset.topic].topic_id if offset.topic in topics else None
             committed = CommittedOffset(
-                offset.offset, epoch, offset.metadata, now_ms, expire_ms, command.principal
+                offset.offset, epoch, offset.metadata, now_ms, expire_ms, command.principal, topic_id
             )
             stored = OffsetStored(command.group_id, offset.topic, offset.partition, committed)
             if not allowance.take(stored):
@@ -434,6 +436,13 @@ class GroupMachine:
             if nothing_left and idle:
                 events += self._tombstones(group_id)
         return _answer(ticket, count, events=tuple(events))
+
+    def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now_ms: int) -> Outcome:
+        events: list[DurableEvent] = []
+        for group_id in command.group_ids:
+            pending = self.pending.by_group.get(group_id, {})
+            events += offsets.matched(group_id, self.offsets_of(group_id), pending, self._image())
+        return _answer(ticket, None, events=tuple(events))
 
     def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now_ms: int) -> Outcome:
         events: list[DurableEvent] = []
@@ -518,6 +527,7 @@ _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] 
     TransactionEnded: GroupMachine._end_transaction,
     DeleteOffsets: GroupMachine._delete_offsets,
     ExpireOffsets: GroupMachine._expire,
+    MatchTopicIds: GroupMachine._match_topic_ids,
     ForgetTopics: GroupMachine._forget_topics,
     DeleteGroup: GroupMachine._delete_group,
     DescribeGroup: GroupMachine._describe,

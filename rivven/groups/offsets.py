@@ -5,10 +5,12 @@ Pure functions over a group and its offsets; the machine turns their answers int
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping, Sequence
+
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetTable
-from rivven.groups.events import CommittedOffset
+from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
 from rivven.groups.group import Group, GroupState
 from rivven.groups.joining import check_member
 from rivven.groups.settings import GroupSettings, group_id_fits
@@ -64,6 +66,28 @@ def subscribed_topics(group: Group, image: MetadataImage) -> frozenset[str] | No
                 return None
             topics |= found
     return frozenset(map(image.translation_for(group.group_id).stored_topic, topics))
+
+
+def matched(
+    group_id: str,
+    table: OffsetTable,
+    pending: Mapping[tuple[str, int], Sequence[OffsetStaged]],
+    image: MetadataImage,
+) -> Iterator[OffsetStored | OffsetRemoved]:
+    """The events of `MatchTopicIds` for one group.
+
+    Any event for a partition also drops its offsets in open transactions. So the newest offset of a partition
+    decides about a removal, and a partition with an open transaction gets no id.
+    """
+    newest = {(name, index): each for name, offsets in table.items() for index, each in offsets.items()}
+    newest.update((key, staged[-1].offset.committed) for key, staged in pending.items())
+    for (name, index), committed in newest.items():
+        if (topic := image.topics.get(name)) is None or committed.topic_id in image.topics_by_id:
+            continue
+        if committed.topic_id is not None:
+            yield OffsetRemoved(group_id, name, index)
+        elif (name, index) not in pending:
+            yield OffsetStored(group_id, name, index, committed._replace(topic_id=topic.topic_id))
 
 
 def expired(

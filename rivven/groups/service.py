@@ -28,6 +28,7 @@ from rivven.groups.commands import (
     GroupListing,
     JoinGroup,
     ListGroups,
+    MatchTopicIds,
     MemberRequest,
     OffsetTable,
     PlanTargets,
@@ -108,6 +109,9 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         missing = frozenset(topic for topic in topics if topic in deleted or not self._topic_exists(topic))
         if missing:
             await _forget(shard.runner, missing)
+        for group_ids in _slices(machine):
+            await shard.runner.submit(MatchTopicIds(group_ids))
+            await asyncio.sleep(0)
 
     def _made_by(self, command: Any, machine: GroupMachine) -> str | None:
         if isinstance(command, MemberRequest):

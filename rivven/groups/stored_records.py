@@ -13,7 +13,9 @@ The other types of groups have their own keys (see their folders). Other keys ar
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from typing import Any
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -36,7 +38,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.pools import charged, principal_of
+from rivven.shards.pools import charged, principal_of, topic_id_of
 from rivven.shards.transactional import TransactionalRecord, TransactionEnded
 
 _VERSION = struct.Struct(">h")
@@ -54,11 +56,21 @@ _StoredMemberStruct = m.GroupMetadataValue.MemberMetadata
 def encode(event: DurableEvent) -> JournalRecord:
     """The record of a durable event; a removal is a tombstone."""
     if isinstance(event, OffsetStaged):
-        return TransactionalRecord.of(
-            event.producer, *_encode(event.offset), event.offset.committed.principal
-        )
-    owned = event.committed if isinstance(event, OffsetStored) else event
-    return charged(_encode(event), getattr(owned, "principal", ""))
+        return TransactionalRecord.of(event.producer, *_encode(event.offset), *_headers(event.offset))
+    if isinstance(event, OffsetStored):
+        return charged(_encode(event), *_headers(event))
+    return charged(_encode(event), getattr(event, "principal", ""))
+
+
+def _headers(offset: OffsetStored) -> tuple[str, bytes]:
+    topic_id = offset.committed.topic_id
+    return offset.committed.principal, b"" if topic_id is None else topic_id.bytes
+
+
+@lru_cache(maxsize=4096)
+def _topic_id(header: bytes) -> UUID | None:
+    """The cache lets the offsets of a topic share one object."""
+    return UUID(bytes=header) if header else None
 
 
 def _encode(event: DurableEvent) -> JournalRecord:
@@ -116,9 +128,8 @@ def _decode(record: JournalRecord) -> DurableEvent | None:
         key = parse_data("OffsetCommitKey", version, record.key, _VERSION.size)
         if record.value is None:
             return OffsetRemoved(key.group, key.topic, key.partition)
-        return OffsetStored(
-            key.group, key.topic, key.partition, _read_offset(record.value, principal_of(record))
-        )
+        committed = _read_offset(record.value, principal_of(record), _topic_id(topic_id_of(record)))
+        return OffsetStored(key.group, key.topic, key.partition, committed)
     if version == GROUP_KEY:
         group_id = parse_data("GroupMetadataKey", version, record.key, _VERSION.size).group
         if record.value is None:
@@ -165,7 +176,7 @@ def _offset_value(committed: CommittedOffset) -> bytes:
     return _with_version("OffsetCommitValue", version, value)
 
 
-def _read_offset(data: bytes, principal: str) -> CommittedOffset:
+def _read_offset(data: bytes, principal: str, topic_id: UUID | None) -> CommittedOffset:
     value = parse_data("OffsetCommitValue", _version(data), data, _VERSION.size)
     return CommittedOffset(
         value.offset,
@@ -174,6 +185,7 @@ def _read_offset(data: bytes, principal: str) -> CommittedOffset:
         value.commit_timestamp,
         value.expire_timestamp,
         principal,
+        topic_id,
     )
 
 

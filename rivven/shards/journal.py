@@ -25,7 +25,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, crc_matches, iterate_batches, read_records
 from rivven.records.control import Marker, read_marker
 from rivven.records.record import Record
-from rivven.shards.pools import charged, principal_of
+from rivven.shards.pools import charged, principal_of, topic_id_of
 from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
 
 LOAD_BYTES = 1 << 20
@@ -35,10 +35,11 @@ BATCH_BYTES_MAX = 512 << 10
 """Appends share a batch up to here. Kafka tools read the topic with max.message.bytes of about 1 MiB; only
 a single append that is larger by itself (a group of thousands) goes beyond."""
 
-RECORD_OVERHEAD_BYTES = 48
-"""The most that lengths, deltas and the like add to key, value and principal of a record."""
+RECORD_OVERHEAD_BYTES = 74
+"""The most that lengths, deltas, a topic id and the like add to key, value and principal of a record."""
 
 PRINCIPAL_HEADER = "principal"
+TOPIC_ID_HEADER = "topic_id"
 
 
 class PartitionStore(Protocol):
@@ -237,13 +238,16 @@ class PartitionJournal(Journal):
 
 
 def _headers(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
-    principal = principal_of(record)
-    return ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
+    principal, topic_id = principal_of(record), topic_id_of(record)
+    headers = ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
+    return (*headers, (TOPIC_ID_HEADER, topic_id)) if topic_id else headers
 
 
-def _principal(record: Record) -> str:
-    name = dict(record.headers).get(PRINCIPAL_HEADER)
-    return sys.intern(name.decode(errors="surrogatepass")) if name else ""
+def read_headers(record: Record) -> tuple[str, bytes]:
+    """The principal and the topic id of a stored record. Each is empty if the record has none."""
+    headers = dict(record.headers)
+    name = headers.get(PRINCIPAL_HEADER) or b""
+    return sys.intern(name.decode(errors="surrogatepass")), headers.get(TOPIC_ID_HEADER) or b""
 
 
 def _records(buffer: bytes | bytearray | memoryview) -> list[JournalRecord]:
@@ -260,7 +264,9 @@ def _records(buffer: bytes | bytearray | memoryview) -> list[JournalRecord]:
             continue
         for record in read_records(buffer, position, header):
             if header.is_transactional:
-                found.append(TransactionalRecord.of(producer, record.key, record.value, _principal(record)))
+                found.append(
+                    TransactionalRecord.of(producer, record.key, record.value, *read_headers(record))
+                )
             else:
-                found.append(charged(JournalRecord(record.key, record.value), _principal(record)))
+                found.append(charged(JournalRecord(record.key, record.value), *read_headers(record)))
     return found

@@ -14,21 +14,29 @@ from rivven.machine.state_machine import JournalRecord
 
 
 class ChargedRecord(JournalRecord):
-    """A record that names who pays for it. The name is a header, which other readers of the topic ignore."""
+    """A record that names who pays for it, and the id of the topic that it is about.
+
+    Both are headers, which other readers of the topic and older versions ignore.
+    """
 
     principal = ""
+    topic_id = b""
 
 
-def charged(record: JournalRecord, principal: str) -> JournalRecord:
-    if not principal:
+def charged(record: JournalRecord, principal: str, topic_id: bytes = b"") -> JournalRecord:
+    if not (principal or topic_id):
         return record
     result = ChargedRecord(*record)
-    result.principal = principal
+    result.principal, result.topic_id = principal, topic_id
     return result
 
 
 def principal_of(record: JournalRecord) -> str:
     return record.principal if isinstance(record, ChargedRecord) else ""
+
+
+def topic_id_of(record: JournalRecord) -> bytes:
+    return record.topic_id if isinstance(record, ChargedRecord) else b""
 
 
 class ShardLedger(Ledger):

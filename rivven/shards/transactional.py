@@ -36,7 +36,8 @@ class TransactionalRecord(ChargedRecord):
         key: bytes | None,
         value: bytes | None,
         principal: str = "",
+        topic_id: bytes = b"",
     ) -> Self:
         record = cls(key, value)
-        record.part, record.principal = part, principal
+        record.part, record.principal, record.topic_id = part, principal, topic_id
         return record
