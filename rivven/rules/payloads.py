@@ -94,6 +94,7 @@ class PayloadRules:
         self._walkers: dict[int, Walker] = {}
         self._envelopes: EnvelopeWalker | None = None
         self._key_envelopes: EnvelopeWalker | None = None
+        self._skipping = JsonWalker(Selection().root)
         searches = bool(self.watches.all) and not keys
         self._texts = JsonTexts(
             growth,
@@ -244,9 +245,26 @@ class PayloadRules:
         self._growth.spend(TOKEN_WORK)
         try:
             key = data[start:end]
-            return self._key_envelope(key) if may_be_envelope(data, start, end) else self._tokens.of(key)
+            return self._key_envelope(key) if may_be_envelope(data, start, end) else self._whole_token(key)
         except NotUnderstood as error:
             raise RecordRefused(rule, self._part, error.problem) from None
+
+    def _whole_token(self, key: bytes) -> bytes:
+        """A reader that parses the key as JSON can parse its token too.
+
+        On write the token has no quotes, because compaction must match it with the tokens that are stored.
+        """
+        token = self._tokens.of(key)
+        return b'"' + token + b'"' if not self._writing and self._is_json(key) else token
+
+    def _is_json(self, key: bytes) -> bool:
+        """A lone number counts as a text, so that its token still joins with `{token}` of a field."""
+        if key[:1] not in (b"{", b"[", b'"'):
+            return False
+        try:
+            return not key[self._skipping.end_of(key, 0) :].strip(b" \t\r\n")
+        except NotUnderstood:
+            return False
 
     def _key_envelope(self, key: bytes) -> bytes:
         """A key of Connect's JsonConverter stays an envelope, and every value in it becomes a token."""
@@ -259,7 +277,7 @@ class PayloadRules:
             selection = Selection(selectors, self._plan.token_key, self._growth, True, self._writing)
             walker = self._key_envelopes = EnvelopeWalker(selection.root.lone(), self._texts, self._growth)
         if not walker.finds(key):
-            return self._tokens.of(key)
+            return self._whole_token(key)
         if self.masks and walker.is_flat(key):
             try:
                 return walker.masked(key, None) or key

@@ -112,3 +112,14 @@ def test_any_other_key_becomes_one_token_in_an_envelope(schema, payload, when):
     config, key = MaskField(when, ("other",)), envelope(schema, payload)
     record = Rules(config).stored((key, None)) if when == "write" else Rules(config).seen((key, None))
     assert json.loads(record.key) == {"schema": of("string", optional=False), "payload": token(key).decode()}
+
+
+@pytest.mark.parametrize("key", [b'{"id": 1}\n', b"[1]", b'"ada"', b'{"schema": 1, "id": 2, "more": 3}'])
+def test_a_json_key_without_an_envelope_stays_json_on_read(key):
+    assert json.loads(Rules(MaskField(fields=("other",))).seen((key, None)).key) == token(key).decode()
+    assert Rules(MaskField("write", ("other",))).stored((key, None)).key == token(key)
+
+
+@pytest.mark.parametrize("key", [b"ada", b"7", b"{ada}", b'"a" b', b"[", b""])
+def test_the_token_of_any_other_key_has_no_quotes(key):
+    assert Rules(MaskField(fields=("other",))).seen((key, None)).key == token(key)
