@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.subject_records import StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.subjects import Subjects
 from rivven.errors import ErrorCode
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField
 
 TERMS_KEY: Final = "rivven.bridge.terms"
 """The target asks for it with `=STAMP`. The answer has no text, or in pieces the JSON of another stamp, the
@@ -71,8 +71,9 @@ def terms_of(
     own = [in_context("", subject) for subject in named]
     add(own)
     if any(isinstance(rule.config, MaskField) and (rule.config.fields or rule.config.tags) for rule in rules):
-        # Masks take names and tags from all versions of a referenced subject, and must do so at the target.
-        add(sorted({version.subject for version in versions}.difference(own)))
+        # Masks take names and tags from all versions of related subjects, and must do so at the target.
+        referenced = {version.subject for version in versions}
+        add(sorted((referenced | _record_subjects(registry, versions.values())).difference(own)))
     terms = TopicTerms(
         tuple(replace(rule, topics=(name,)) for rule in rules), tuple(versions.items()), (), regions
     )
@@ -81,3 +82,10 @@ def terms_of(
     sent = {schema.id for schema in versions.values() if not schema.context}
     others = ((key, digest) for key, digest in registry.digests() if key not in sent)
     return replace(terms, other_ids=tuple(sorted(others)))
+
+
+def _record_subjects(registry: Subjects, schemas: Iterable[StoredSchema]) -> set[str]:
+    """The subjects without a topic that also have one of these schemas. `TopicPlan.relatives` reads them."""
+    users = {version.subject for each in schemas if each.type != "JSON" for version in registry.uses(each)}
+    subjects = {subject for subject in users if not subject.endswith(("-value", "-key"))}
+    return subjects if sum(len(registry.ids_of(each)) for each in subjects) <= RELATIVES_MAX else set()

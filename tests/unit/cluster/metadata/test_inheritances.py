@@ -74,6 +74,17 @@ def test_a_mask_takes_all_versions_of_a_referenced_subject_along(machine):
         assert [schema.id for _, schema in terms.versions] == ids
 
 
+def test_a_mask_takes_a_record_subject_along_that_shares_the_topics_schema(machine):
+    new = replace(SCHEMA, type="AVRO")
+    old = replace(new, id=1, guid=UUID(int=1), digest="1" * 64)
+    for subject, number, schema in (("shop.Order", 1, old), ("shop.Order", 2, new), ("other-value", 1, new)):
+        run(machine, CopySchemas(((SubjectVersion(subject, number, schema.id), schema),)))
+    run(machine, CopySchemas(((VERSION, new),)))
+    for rules, more in (((CARDS,), ["shop.Order"] * 2), ((), [])):
+        terms = terms_of("orders", rules, machine.image.of(Subjects), ())
+        assert [version.subject for version, _ in terms.versions] == ["orders-value", *more]
+
+
 def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine):
     run(machine, CreateTenant(Tenant("acme")))
     run(machine, CopySchemas(((VERSION, SCHEMA),)))
