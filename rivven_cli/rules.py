@@ -107,7 +107,7 @@ def _change(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    from rivven_client.data_rules import lacks_member, lifting_text
+    from rivven_client.data_rules import lacks_member
 
     try:
         if not (dry_run or yes or "*" in lift) and sys.stdin.isatty():
@@ -121,7 +121,7 @@ def _change(
         raise CommandFailed(
             reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND
         ) from None
-    for warning in [*(lifting_text(each, dry_run) for each in answer["lifted"]), *answer["warnings"]]:
+    for warning in answer["warnings"]:
         warn(warning)
     if dry_run:
         message = f"revision {answer['revision']} stays in force; dry run: {_summary(answer) or 'no change'}"
@@ -134,7 +134,7 @@ def _ask_before_lifting(
     send: _Send, revision: int | None, lift: Sequence[str]
 ) -> tuple[int | None, Sequence[str]]:
     """The revision that the user has seen compared, and the masks that the user agrees to lift."""
-    from rivven_client.data_rules import lacks_member, lifting_text
+    from rivven_client.data_rules import lacks_member
 
     try:
         preview = send(revision, ["*"], True)
@@ -145,7 +145,7 @@ def _ask_before_lifting(
         return revision, lift
     if unasked := [each for each in preview["lifted"] if each["rule"] not in lift]:
         for each in unasked:
-            warn(lifting_text(each, True))
+            warn(f"the mask {each['rule']} would be lifted: {each['shows']}")
         confirm(f"Lift {', '.join(each['rule'] for each in unasked)}?", False)
     return preview["revision"], [each["rule"] for each in preview["lifted"]]
 

@@ -83,14 +83,9 @@ def roll_back(
     return _send(api.post, path("rules", "rollback"), body, lift, dry_run)
 
 
-def lifting_text(lifted: Mapping[str, str], dry_run: bool) -> str:
-    """The warning for one entry of an answer's `lifted`."""
-    return f"the mask {lifted['rule']} {'would be' if dry_run else 'is'} lifted: {lifted['shows']}"
-
-
 def _changed(api: AdminApi, answer: Item) -> Item:
     for lifted in () if answer["dry_run"] else answer["lifted"]:
-        _log.warning("%s", lifting_text(lifted, False))
+        _log.warning("the mask %s is lifted: %s", lifted["rule"], lifted["shows"])
     return {**answer, "unheard_nodes": sorted(api.unheard)}
 
 

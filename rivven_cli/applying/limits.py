@@ -24,7 +24,7 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
-from rivven_client.data_rules import lifting_text, replace_rules
+from rivven_client.data_rules import replace_rules
 from rivven_client.failures import ClientFailed
 
 
@@ -129,8 +129,6 @@ class RuleHandler(Handler):
         lift = [change.key.name for change in changes if change.needs]  # --allow-delete masks was given.
         answer = replace_rules(self.site.api, documents, self._revision, lift, route=self._route)
         self._revision, self._rules = answer["revision"], rules
-        for lifted in answer["lifted"]:
-            warn(lifting_text(lifted, False))
         _show_warnings(answer)
 
     def review(self, changes: Sequence[PlannedChange]) -> None:

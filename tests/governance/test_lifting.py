@@ -80,7 +80,10 @@ def test_every_route_refuses_until_the_mask_is_named(broker, admin, orders):
     assert "would be refused" in tried.stderr and "dry run: removed cards" in tried.stdout
     assert admin.data_rules() == before and consume(reader, orders, 1) == [MASKED]
 
-    assert "cards is lifted" in run(broker, "rules", "apply", "-f", "-", "--lift", "cards").stderr
+    # A client that does not know `lifted` prints the warnings.
+    answer = web.ask("PUT", "/v1/rules", {"rules": [], "dry_run": True})
+    assert answer.json["warnings"][0].startswith("the mask cards would be lifted")
+    assert run(broker, "rules", "apply", "-f", "-", "--lift", "cards").stderr.count("cards is lifted") == 1
     assert consume(reader, orders, 1) == [ORDER]
     empty = before["revision"] + 1
     [event] = trail.wait_for(broker, lambda each: each.get("details", {}).get("revision") == empty)
@@ -143,9 +146,9 @@ def test_a_version_that_a_mask_rests_on_is_not_deleted_for_good(broker, admin):
 
     with RegistryHttp(broker, broker.admin) as registry:
 
-        def deleted(subject, *schemas):
+        def deleted(subject, *schemas, **more):
             for schema in schemas:
-                registry.register(subject, schema)
+                registry.register(subject, schema, **more)
             registry.ask("DELETE", f"/subjects/{subject}/versions/1")
             return web_of(broker).ask("DELETE", f"/registry/subjects/{subject}/versions/1?permanent=true")
 
@@ -157,6 +160,12 @@ def test_a_version_that_a_mask_rests_on_is_not_deleted_for_good(broker, admin):
         tagged = version("holder", **{"confluent:tags": ["PII"]})
         assert "mask cards" in deleted("tagged", tagged, version("holder")).json["message"]
         assert "rule cards" in deleted("spelled", version("x")).json["message"]
+        noted = version("pan", doc="was card")
+        assert "mask cards" in deleted("noted", version("pan", aliases=["card"]), noted).json["message"]
+        for at, rest in enumerate(('reserved "card";', "string card = 2;", "/* string card = 1; */")):
+            fields = "string card = 1;", f"string pan = 1; {rest}"
+            messages = [f'syntax = "proto3"; message M{at} {{ {each} }}' for each in fields]
+            assert "mask cards" in deleted(f"shop.M{at}", *messages, schemaType="PROTOBUF").json["message"]
         assert deleted("kept", version("card", doc="old"), version("card")).status == 200
 
 

@@ -186,6 +186,7 @@ def test_apply_warns_of_what_is_probably_not_meant(web, orders):
     body = {"schemaType": "JSON", "schema": json.dumps(schema)}
     ok(web.post(f"/registry/subjects/{orders}-value/versions", body))
     rules = mask(orders), mask("ordres", "typo"), mask(orders, "idle", fields=["id"])
+    ok(apply(web))  # Or the masks of earlier tests would be lifted, with a warning each.
     assert ok(apply(web, *rules))["warnings"] == [
         "rule typo: there is no topic ordres yet",
         "rule idle: mask_patterns names card, but that alone selects no field",

@@ -11,6 +11,7 @@ from rivven.cluster.metadata.inheritances import Inheritances
 from rivven.cluster.metadata.subject_index import SubjectIndex
 from rivven.cluster.metadata.subject_records import (
     RegistryRefusal,
+    StoredSchema,
     SubjectVersion,
     in_context,
     split_subject,
@@ -22,6 +23,8 @@ SEARCHED_CHARACTERS_MAX = 2 << 20
 """The schemas of a larger subject are not searched, and count as naming every field and tag."""
 
 _WORD = re.compile(r"\w+")
+_AVRO_NAMES = re.compile(r'"name"\s*:\s*("[\w.]*")|"aliases"\s*:\s*\[([\w.\s",]*)')
+_PROTOBUF_FIELD = re.compile(r'//[^\n]*|/\*.*?(?:\*/|\Z)|"[^"\n]*"|\b(\w+)\s*=\s*(\d+)', re.DOTALL)
 
 
 def check_no_rule_needs(
@@ -54,8 +57,8 @@ def _mask_resting_on(
 ) -> str:
     """A mask also reads the subjects of any schema that a record names, as under RecordNameStrategy.
 
-    The controller parses no schema, so it looks for the words of a mask's fields and tags. Records whose own
-    schema goes are withheld, so only the schemas that stay can lose a mask.
+    The controller parses no schema, so it searches the texts for the mask's tags and field names. Records
+    whose own schema goes are withheld, so only the schemas that stay can lose a mask.
     """
     masks = [(rule.name, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
     schemas = {each.id: registry.schema_of(each) for each in registry.versions(subject)} if masks else {}
@@ -63,13 +66,22 @@ def _mask_resting_on(
     if not staying:
         return ""
     texts = {key: f"{schema.text} {schema.metadata}" for key, schema in schemas.items()}
-    searched = sum(map(len, texts.values())) <= SEARCHED_CHARACTERS_MAX
-    words = {key: set(_WORD.findall(text)) if searched else set() for key, text in texts.items()}
-    in_going = set[str]().union(*(words[each.id] for each in going))
-    in_some = set[str]().union(*words.values()) - set.intersection(*(words[key] for key in staying))
+    if sum(map(len, texts.values())) > SEARCHED_CHARACTERS_MAX:
+        return next((name for name, config in masks if config.fields or config.tags), "")
+    going_words = {word for each in going for word in _WORD.findall(texts[each.id])}
+    declared = {key: _declared(schema) for key, schema in schemas.items()}
+    kept = set.intersection(*(declared[key] for key in staying))
+    former_names = {name for fields in declared.values() for name, _ in fields - kept}
     for name, config in masks:
-        tagged = any(in_going.issuperset(_WORD.findall(tag)) for tag in config.tags)
-        named = not in_some.isdisjoint(_WORD.findall(" ".join(config.fields)))
-        if tagged or named or (not searched and (config.fields or config.tags)):
+        tagged = any(going_words.issuperset(_WORD.findall(tag)) for tag in config.tags)
+        if tagged or not former_names.isdisjoint(_WORD.findall(" ".join(config.fields))):
             return name
     return ""
+
+
+def _declared(schema: StoredSchema) -> set[tuple[str, str]]:
+    """Names with their Protobuf numbers. A name in a comment, a `doc` or `reserved` selects no field."""
+    if schema.type == "PROTOBUF":
+        return {(name, number) for name, number in _PROTOBUF_FIELD.findall(schema.text) if name}
+    found = _AVRO_NAMES.findall(schema.text) if schema.type == "AVRO" else []
+    return {(word, "") for name, aliases in found for word in _WORD.findall(name or aliases)}

@@ -98,7 +98,7 @@ class RulesChanged(RulesDifference):
 
     dry_run: bool
     lifted: list[LiftedInfo] = Field(description="The masks that hide less than before.")
-    warnings: list[str] = Field(description="What is probably not meant. The rules hold nevertheless.")
+    warnings: list[str] = Field(description="Each lifted mask, and then what is probably not meant.")
 
 
 class RevisionInfo(RulesDifference):
@@ -232,7 +232,9 @@ class _Handlers:
         refusal = _refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
         if refusal and not call.body.dry_run:
             raise RivvenError(f"nothing was changed: {refusal}", ErrorCode.POLICY_VIOLATION)
-        warnings = await self._review().warnings(call, self._metadata(call), command.rules)
+        verb = "would be" if call.body.dry_run else "is"
+        warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
+        warnings += await self._review().warnings(call, self._metadata(call), command.rules)
         difference = _difference(before, command.rules)
         if call.body.dry_run:
             revision = command.after
