@@ -92,7 +92,7 @@ class ConsoleParts:
     def rule_review(self) -> RuleReview:
         from rivven.http.rule_review import RuleReview
 
-        return RuleReview(self._kafka, self._nodes().workers)
+        return RuleReview(self._kafka, self._nodes().workers, self._rules_tried)
 
     def relays(self) -> tuple[Kafka, ConsoleNodes]:
         return self._kafka, self._nodes()

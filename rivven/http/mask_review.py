@@ -6,13 +6,14 @@ It uses only the topics and schemas that the caller may describe, and the record
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
 from rivven.api.data_rules.plans import TopicPlan
+from rivven.api.data_rules.topic_rules import TopicRules
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.subject_records import StoredSchema, in_context
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
@@ -23,11 +24,14 @@ from rivven.http.console.kafka import Kafka, stored_topic
 from rivven.http.registry.view import RegistryView
 from rivven.http.rule_sample import RecordSample
 from rivven.log.workers import WorkerPool
+from rivven.records.batch import build_batch
 from rivven.records.record import Record
 from rivven.rules.catalog import id_size, named_schema
 from rivven.rules.comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
+
+RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
 
 TOPICS_MAX: Final = 100
 """The topics that one review compares with their masks. Those that a rule names in full come first."""
@@ -58,13 +62,17 @@ class _Result(NamedTuple):
     basis: str
     """What the mask was compared with. It is empty for a topic without schemas and records."""
     verdict: MaskVerdict
+    failure: str = ""
+    """Says that the mask withholds or refuses sampled records, and why."""
 
 
 class MaskReview:
-    """One request."""
+    """One request. With `rules_for`, it also warns of sampled records that a mask would withhold."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest) -> None:
-        self._kafka, self._workers, self._call = kafka, workers, call
+    def __init__(
+        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, rules_for: RulesFor | None = None
+    ) -> None:
+        self._kafka, self._workers, self._call, self._rules_for = kafka, workers, call, rules_for
         self._view = RegistryView(call, kafka.metadata)
         self._record_subjects: dict[str, list[str]] = {}
         """The subjects of TopicRecordNameStrategy, by their topic."""
@@ -131,10 +139,11 @@ class MaskReview:
         return self._call.access.sees(operation, ResourceType.TOPIC, stored_topic(self._call, topic))
 
     async def _compare(self, topic: str, rules: Sequence[DataRule], given: Sequence[Record]) -> list[_Result]:
-        """Records are read only if the schemas leave a doubt. Raises RivvenError."""
+        """Reads records only if the schemas leave a doubt or a mask may withhold some. Raises RivvenError."""
         results = await self._compared(topic, rules, given)
         doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
-        if not doubt or stored_topic(self._call, topic) not in self._kafka.metadata.image.topics:
+        exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
+        if not exists or not (doubt or self._may_withhold(topic, rules)):
             return results
         sample, records = RecordSample(self._kafka, self._workers, self._call, topic), []
         try:
@@ -144,9 +153,36 @@ class MaskReview:
             if sample.notes and not records:
                 raise InvalidRequest(sample.notes[0])
         except RivvenError:
-            if not any(each.basis for each in results):
+            if doubt and not any(each.basis for each in results):
                 raise
-        return await self._compared(topic, rules, [*given, *records]) if records else results
+        if doubt and records:
+            results = await self._compared(topic, rules, [*given, *records])
+        failures = await self._failures(topic, rules, records)
+        return [
+            each._replace(failure=failures.get(rule.name, ""))
+            for rule, each in zip(rules, results, strict=True)
+        ]
+
+    def _may_withhold(self, topic: str, rules: Sequence[DataRule]) -> bool:
+        """`tags` takes only schemas of the rule's subjects, and not every type of a key has tokens."""
+        masks = [_mask(rule) for rule in rules]
+        subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
+        typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
+        return self._rules_for is not None and (typed or any(mask.tags for mask in masks))
+
+    async def _failures(self, topic: str, rules: Sequence[DataRule], records: list[Record]) -> dict[str, str]:
+        """By rule, a warning if the engine withholds or refuses any of the records. Raises RivvenError."""
+        if self._rules_for is None or not records:
+            return {}
+        engine = self._rules_for(stored_topic(self._call, topic), rules)
+        batch = bytes(build_batch([each._replace(offset=at) for at, each in enumerate(records)]))
+        withheld = (await engine.trial_read(engine.masks, batch)).reasons if engine.masks else []
+        refused = (await engine.trial_write(batch)).refusals if engine.on_write else []
+        return {
+            each.rule: f"it {verb} the newest records of {topic}; {each.field}: {each.problem}"
+            for verb, reasons in (("withholds some of", withheld), ("refuses writes like some of", refused))
+            for each in reasons
+        }
 
     async def _compared(
         self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
@@ -161,6 +197,7 @@ class MaskReview:
                 raise InvalidRequest("you may not describe all subjects of its masks")
             has_schema.append(any(each for name, each in ids.items() if not name.endswith("-key")))
             used = (each for name, each in ids.items() if config.key != "clear" or not name.endswith("-key"))
+            comparison.newest += [each.id for name in subjects for each in registry.live(name)[-1:]]
             comparison.masks.append((config, tuple(sorted(set[int]().union(*used)))))
         named = [subject for subject in self._record_subjects.get(topic, ()) if self._view.sees(subject)]
         others = {each for subject in named for each in registry.ids_of(subject)}
@@ -205,6 +242,9 @@ class MaskReview:
             for schema_id in some:
                 if (schema := await add(schema_id)) is None:
                     raise InvalidRequest("you may not describe all of its schemas")
+                if schema_id not in own:
+                    uses = registry.uses(schema)
+                    comparison.newest += [each.id for use in uses for each in registry.live(use.subject)[-1:]]
                 relatives = plan.relatives(registry, schema)
                 siblings.update(relatives.siblings)
                 referenced.update(relatives.referenced)
@@ -264,6 +304,14 @@ class _MaskFindings:
             for result, miss in certain:
                 if miss.close or (result.topic in self.rule.topics and not result.verdict.selects):
                     yield _warning(result, miss, 0)
+        for result in self.results:
+            if result.failure:
+                yield result.failure
+            for miss in result.verdict.outdated:
+                yield (
+                    f"the field {miss.entry[:200]} is only in older schemas of {result.topic}; "
+                    f"the newest has {miss.nearest}, which is not masked"
+                )
         for topic, reason in self._skipped.items():
             if unproven or topic in self.rule.topics:
                 yield f"its fields were not compared with {topic}: {reason}"
@@ -275,10 +323,15 @@ def _warning(result: _Result, miss: Miss, more: int) -> str:
     said = _SAID[miss.kind].format(miss.entry[:200])
     where = f"{result.basis} of {result.topic}" if result.basis else result.topic
     text = f"{said} in {where}" + (f", nor in {more} other topic{'s' * (more > 1)}" if more else "")
+    if miss.kind == "except" and miss.nearest == miss.entry:
+        return f"{text}; except does not reach into JSON inside a text, so that text is masked as a whole"
     if miss.kind != "tag":
         return text + (f"; the nearest name is {miss.nearest}" if miss.nearest else "")
     if miss.nearest == miss.entry:
         return f"{text}; its paths in metadata.tags name no field"
     if miss.nearest:
         return f"{text}; the nearest tag is {miss.nearest}"
-    return f"{text}; no schema of {result.topic}-value or of the rule's subjects has any tag"
+    return (
+        f"{text}; no schema of {result.topic}-value or of the rule's subjects has any tag. "
+        "Records with a schema of another subject are withheld or refused until `subjects` lists it"
+    )

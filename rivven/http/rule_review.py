@@ -20,7 +20,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.problems import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.kafka import Kafka, stored_topic
-from rivven.http.mask_review import MaskReview
+from rivven.http.mask_review import MaskReview, RulesFor
 from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import local
 from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
@@ -38,8 +38,8 @@ PATTERN_SETS_MAX = 2_000
 class RuleReview:
     """Belongs to the event loop."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool) -> None:
-        self._kafka, self._workers = kafka, workers
+    def __init__(self, kafka: Kafka, workers: WorkerPool, rules_for: RulesFor) -> None:
+        self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
 
     async def compiled(self, documents: Sequence[Mapping[str, Any]]) -> tuple[DataRule, ...]:
         """The rules, if all of them can run. Raises the 422 problem, which says where the fault is."""
@@ -106,7 +106,7 @@ class RuleReview:
                 )
         found += await _plain_in_the_bucket(call, metadata, rules)
         if not trial:
-            found += await MaskReview(self._kafka, self._workers, call).warnings(rules)
+            found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
         found += await self._broken_schemas(call, metadata, rules)
         return found[:WARNINGS_MAX]
 
@@ -120,7 +120,7 @@ class RuleReview:
         for rule, config in masks:
             for subject in config.subjects:
                 named.setdefault(in_context("", subject), []).append(rule)
-        jobs: list[tuple[str, tuple[Any, ...], bytes]] = []
+        jobs: list[tuple[str, tuple[Any, ...], str, bytes]] = []
         async for some in this_turn().slices(list(registry.subjects) if masks else (), 20):
             for subject in some:
                 own = cover.of(subject.removesuffix("-value")) if subject.endswith("-value") else ()
@@ -128,7 +128,8 @@ class RuleReview:
                     continue
                 schema, topic = registry.schema_of(live[-1]), stored_topic(call, topic_of_subject(subject))
                 if schema.type == "JSON" and len(jobs) <= SCHEMAS_MAX and _sees(call, topic):
-                    jobs.append((subject, tuple(registry.source(schema)), msgpack.encode(covering)))
+                    source = tuple(registry.source(schema))
+                    jobs.append((subject, source, schema.metadata, msgpack.encode(covering)))
         found = [f"only {SCHEMAS_MAX} JSON Schemas were compared with the masks"][: len(jobs) > SCHEMAS_MAX]
         for subject, *job in jobs[:SCHEMAS_MAX]:
             try:

@@ -7,7 +7,7 @@ the caller may read anyway, and weaker rules cannot show more.
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.rule_bodies import RecordShown, RulesTried, TrialRecord, TrialRequest, WriteShown
 from rivven.http.console.kafka import Kafka, stored_topic
-from rivven.http.mask_review import MaskReview
+from rivven.http.mask_review import MaskReview, RulesFor
 from rivven.http.rule_review import is_imported
 from rivven.http.rule_sample import RecordSample
 from rivven.log.workers import WorkerPool
@@ -38,7 +38,7 @@ class RuleTrial:
         self,
         kafka: Kafka,
         workers: WorkerPool,
-        rules_for: Callable[[str, Sequence[DataRule]], TopicRules],
+        rules_for: RulesFor,
         call: AdminRequest,
         explainer: Explainer,
     ) -> None:

@@ -6,15 +6,16 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
-from rivven.rules.masks import Mask
+from rivven.rules.masks import Growth, Mask
 from rivven.rules.rule import MaskField
-from rivven.rules.selection import Selection, Selector
+from rivven.rules.versions import VersionedMask, selection_of
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
-from rivven.schemas.json.tags import ANY_NAME, places, pointer, tagged_fields
+from rivven.schemas.json.tags import ANY_NAME, places, pointer
 from rivven.schemas.json.validation import PayloadValidator, broken_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
+from rivven.schemas.shaping import shape_with_metadata
 
 
 class JsonChecker:
@@ -53,17 +54,12 @@ def _broken_keywords(schema: dict[str, Any], draft: int, mask: Mask) -> Iterator
             yield from broken_keywords(part, draft, value)
 
 
-def mask_warnings(source: SchemaSource, config: MaskField) -> list[str]:
+def mask_warnings(source: SchemaSource, config: MaskField, metadata: str = "") -> list[str]:
     """The fields in which masked values break a JSON Schema, so that a consumer which validates fails."""
     documents = SchemaDocuments(source)
-    tagged = {
-        field.identity or field.name: tag
-        for field in tagged_fields(documents)
-        for tag in field.tags
-        if tag in config.tags
-    }
+    mask = VersionedMask("", config, [shape_with_metadata(source, metadata)] if config.tags else [])
     warnings: dict[str, None] = {}
-    spots = {tuple[str, ...](): Selection([Selector("", config, tagged, {})], token_key=b"sample").root}
+    spots = {tuple[str, ...](): selection_of([mask], (), (), b"sample", Growth()).root}
     for path, _, schema in islice(places(documents), _PLACES_MAX):
         if path not in spots:
             above = spots[path[:-1]]

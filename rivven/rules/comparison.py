@@ -17,6 +17,8 @@ class Comparison(Struct):
     others: list[int] = []
     """Further schemas that the topic's records may have."""
     referenced: list[int] = []
+    newest: list[int] = []
+    """The id of the newest version of each subject."""
     samples: list[tuple[int, bytes]] = []
     """The schema id of each value, or -1, and what follows the id."""
 
@@ -39,3 +41,5 @@ class MaskVerdict(Struct):
     """Whether any part of the mask can select something."""
     overruled: bool
     """Whether one of its patterns gives way to another mask."""
+    outdated: list[Miss] = []
+    """The fields that only older versions have, each with a similar name that is new."""

@@ -28,7 +28,7 @@ def first_unusable(sets: bytes) -> tuple[int, str] | None:
     return None
 
 
-def masks_against_schemas(source: tuple[Any, ...], rules: bytes) -> list[tuple[str, str]]:
+def masks_against_schemas(source: tuple[Any, ...], metadata: str, rules: bytes) -> list[tuple[str, str]]:
     """The name of each mask rule whose masks break this JSON Schema, with the place."""
     with importing("registry"):
         from rivven.rules.check_json import mask_warnings
@@ -37,7 +37,7 @@ def masks_against_schemas(source: tuple[Any, ...], rules: bytes) -> list[tuple[s
         (rule.name, warning)
         for rule in msgpack.decode(rules, type=list[DataRule])
         if isinstance(rule.config, MaskField)
-        for warning in mask_warnings(SchemaSource(*source), rule.config)
+        for warning in mask_warnings(SchemaSource(*source), rule.config, metadata)
     ]
 
 

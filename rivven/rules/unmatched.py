@@ -34,6 +34,7 @@ SECONDS_MAX: Final = 5.0
 
 _HINTS_MAX: Final = 20
 _CLOSE: Final = 0.85
+_RENAMED: Final = 0.5
 _PLAIN_JSON: Final = Shape(JSON, ("{}", ()))
 
 
@@ -92,7 +93,22 @@ class _TopicFields:
         selects = (
             any(not excepts for excepts, _ in reached) or config.except_ is not None or bool(config.patterns)
         )
-        return MaskVerdict(misses, selects, bool(selections[0].overruled))
+        return MaskVerdict(misses, selects, bool(selections[0].overruled), self._outdated(config, ids))
+
+    def _outdated(self, config: MaskField, ids: tuple[int, ...]) -> list[Miss]:
+        """Nothing links the two names of a field that JSON Schema renames, or Avro without an alias."""
+        every = {*ids, *self._given.others}
+        newest = every.intersection(self._given.newest)
+        if not config.fields or config.except_ is not None or newest == every:
+            return []
+        old, new = (self._selection(config, [self._shapes[each] for each in ids]) for _ in range(2))
+        former = set(self._paths(old, every - newest))
+        added = [path for path in self._paths(new, newest) if path not in former and not _masks(new, path)]
+        gone = {entry for _, _, entry in old.reached - new.reached}
+        misses = [Miss("field", field) for field in config.fields if field in gone][:_HINTS_MAX]
+        for miss in misses:
+            miss.nearest, miss.likeness = _nearest(miss.entry, _spelled(miss, added))
+        return [miss for miss in misses if miss.likeness >= _RENAMED]
 
     def _selection(self, config: MaskField, versions: list[Shape]) -> Selection:
         others, referenced = (
@@ -100,11 +116,15 @@ class _TopicFields:
         )
         return selection_of([VersionedMask("", config, versions)], others, referenced, b"sample", Growth())
 
-    def _visit(self, selection: Selection, ids: tuple[int, ...]) -> list[Path]:
+    def _paths(self, selection: Selection, ids: Iterable[int]) -> list[Path]:
         paths: list[Path] = []
-        for schema_id in (*ids, *self._given.others):
+        for schema_id in ids:
             self._keep_time()
             paths += self._graphs[schema_id].visit(selection.root)
+        return paths
+
+    def _visit(self, selection: Selection, ids: tuple[int, ...]) -> list[Path]:
+        paths = self._paths(selection, (*ids, *self._given.others))
         walkers, texts = {}, JsonTexts(Growth(), selects=True)
         for schema_id, payload in self._given.samples:
             self._keep_time()
@@ -115,6 +135,13 @@ class _TopicFields:
                 path = indexes.read(payload, 0, len(payload)) if shape.type == PROTOBUF else ()
                 walkers[schema_id].walk(payload, indexes.end, len(payload), path, None)
         return paths
+
+
+def _masks(selection: Selection, path: Path) -> bool:
+    spot = selection.root
+    for name in path:
+        spot = spot.item() if name == "*" else spot.field((name,), ())
+    return spot.mask is not None
 
 
 def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:

@@ -12,7 +12,7 @@ from tests.conformance.client import Client, fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
-from tests.unit.rules.harness import prefixed
+from tests.unit.rules.harness import batch_of, prefixed
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +45,8 @@ def mask(*topics, **config):
 
 def warnings(broker, rule, account=None):
     with admin_of(broker, account) as admin:
-        return [each.removeprefix("rule m: ") for each in admin.apply_data_rules([rule])["warnings"]]
+        answer = admin.apply_data_rules([rule])
+    return [each.removeprefix("rule m: ") for each in answer["warnings"][len(answer["lifted"]) :]]
 
 
 def masked_values(broker, topic):
@@ -114,6 +115,47 @@ def test_a_rule_for_several_topics_is_reported_where_it_probably_fails(broker, k
     ]
     [warning] = warnings(broker, mask(prefix + "a", tags=["PII"]))
     assert warning.startswith(f"the tag PII selects nothing in {prefix}a; no schema")
+
+
+def test_a_rename_that_no_schema_declares_is_reported(broker, kafka, registry):
+    topic = kafka.create_topic()
+    for name in ("card", "card_no"):
+        registry.register(f"{topic}-value", record({"name": name, "type": "string", "default": ""}))
+    assert warnings(broker, mask(topic, fields=["card"])) == [
+        f"the field card is only in older schemas of {topic}; the newest has card_no, which is not masked"
+    ]
+    assert warnings(broker, mask(topic, fields=["card", "card_no"])) == []
+
+
+def test_records_that_a_mask_would_withhold_are_reported(broker, kafka, registry):
+    topic, tagged = kafka.create_topic(), {"name": "card", "type": "string", "confluent:tags": ["PII"]}
+    for name in ("Paid", "Refunded"):
+        schema_id = registry.register(f"shop.{name}", record(tagged, name=name))
+        kafka.produced(topic, prefixed(schema_id, AVRO_CARD))
+    reason = f"the newest records of {topic}; value: it has no schema id of the topic's subjects"
+    for when, verb in (("read", "withholds"), ("write", "refuses writes like")):
+        rule = mask(topic, tags=["PII"], subjects=["shop.Paid"], when=when)
+        assert warnings(broker, rule) == [f"it {verb} some of {reason}"]
+    assert warnings(broker, mask(topic, tags=["PII"], subjects=["shop.Paid", "shop.Refunded"])) == []
+    assert "until `subjects` lists it" in warnings(broker, mask(topic, tags=["PII"]))[0]
+
+    topic = kafka.create_topic()
+    key = prefixed(registry.register(f"{topic}-key", record({"name": "vip", "type": "boolean"})), b"\1")
+    assert kafka.produce(topic, batch_of((key, b'{"vip": true}'))).error_code == 0
+    [warning] = warnings(broker, mask(topic, fields=["vip"]))
+    assert warning.startswith("it withholds") and "cannot become a token" in warning
+
+
+def test_except_inside_a_text_and_a_tag_in_the_metadata_are_explained(broker, kafka, registry):
+    topic = kafka.create_topic()
+    kafka.produced(topic, json.dumps({"payload": '{"id": 1}'}).encode())
+    [warning] = warnings(broker, mask(topic, **{"except": ["/payload/id"]}))
+    assert warning.endswith("that text is masked as a whole")
+    topic, schema = kafka.create_topic(), json.dumps({"properties": {"card": {"minLength": 12}}})
+    registry.register(f"{topic}-value", schema, schemaType="JSON", metadata={"tags": {"$.card": ["PII"]}})
+    assert warnings(broker, mask(topic, tags=["PII"])) == [
+        f"in {topic}-value, the mask of /card breaks the schema's minLength"
+    ]
 
 
 def test_the_caller_learns_no_name_that_it_may_not_read(broker, kafka, registry):
