@@ -69,13 +69,21 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         show_one(output, found)
     if problem := found.get("problem"):
         raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
-    if any(fault["reason"] == "foreign_prefix" for fault in found.get("faults", ())):
+    if _has_fault(found, "foreign_prefix"):
         warn("the prefix is another cluster's, and so is any backup that is shown here")
+    if _has_fault(found, "superseded"):
+        warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
+
+
+def _has_fault(found: dict[str, Any], reason: str) -> bool:
+    return any(fault["reason"] == reason for fault in found.get("faults", ()))
 
 
 def _show_status(found: dict[str, Any]) -> None:
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
+    if _has_fault(found, "superseded"):
+        lacking = "none of this copy"
     facts = {
         "cluster_id": found["cluster_id"],
         "generation": found["generation"],

@@ -32,6 +32,7 @@ from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.service import NodeMembership, storage_failure
 from rivven.cluster.metadata.audit_heads import KeepAuditHead
+from rivven.cluster.metadata.bucket_fence import AdvanceFence
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
 from rivven.cluster.metadata.key_orders import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
@@ -66,7 +67,7 @@ _log = logging.getLogger("rivven.cluster")
 SYNC_CHECK_SECONDS = 0.5
 """Anybody may ask /syncedz, so the partitions are not examined more often than this."""
 
-_ROUTINE = (AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
+_ROUTINE = (AdvanceFence, AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
 """Commands that nodes send by themselves all day, and that grant nobody anything."""
 
 _SUBJECTS = ("operation", "name", "user", "token_id", "topic_id", "node_id", "fingerprint")

@@ -7,23 +7,26 @@ import logging
 import os
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
+from pathlib import Path
 
 from msgspec import json
 from msgspec.structs import replace
 
 from rivven.app.bucket import OpenedBucket, open_bucket
 from rivven.app.remote_parts import Remote
-from rivven.app.services import Services
+from rivven.app.services import Services, Stage
 from rivven.backup import objects
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.partition import Partition
+from rivven.cluster.tiering.fence import Fence
 from rivven.cluster.tiering.service import Tiering
 from rivven.cluster.tiering.sweeper import Sweeper, use_folder
 from rivven.keys.partition_keys import PartitionKeys
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError, Missing
-from rivven.remote.store import NotWritable, RemoteStore
+from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
 
 CLAIM_SECONDS = 60.0
 """How often a node makes sure that the prefix is still its cluster's."""
@@ -36,8 +39,11 @@ def start_remote(s: Services) -> Remote:
     """It waits for nothing, so a broker starts and takes records while its bucket is down."""
     opened = open_bucket(s)
     store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
-    opened.probe.check_owner = lambda: store.check_owner(*_identity(s))
+    opened.probe.check_owner = partial(_check_owner, s, store)
     store.cache = opened.cache
+    fence = Fence(store, s.metadata, _place_of(s.config.data_dir))
+    fence.start(s.tasks)
+    s.on_stop(Stage.NOTICE, fence.stop)
 
     node_id, membership = s.config.node.id, s.membership
     tiering = Tiering(s.replicas, store, node_id, partial(use_folder, s.metadata), s.tasks)
@@ -86,6 +92,23 @@ def _identity(s: Services) -> tuple[str, int]:
     return s.metadata.image.cluster_id, s.metadata.image.of(Identifiers).generation
 
 
+async def _check_owner(s: Services, store: RemoteStore) -> None:
+    await store.check_owner(*_identity(s))
+    if store.superseded:
+        raise ForeignPrefix("another copy of this cluster uses the prefix")
+
+
+def _place_of(directory: Path) -> str:
+    """No two directories that exist at the same time share it. Without a boot id it is random."""
+    try:
+        boot, found = Path("/proc/sys/kernel/random/boot_id").read_text(), directory.stat()
+    except OSError:
+        return os.urandom(16).hex()
+    return sha256(repr((boot, str(directory.resolve()), found.st_dev, found.st_ino)).encode()).hexdigest()[
+        :32
+    ]
+
+
 async def _note_backup_off(s: Services, store: RemoteStore) -> None:
     """A restore would take the last heartbeat of an earlier backup for the end of this cluster."""
     key = objects.heartbeat_key(_identity(s)[1], s.metadata.node_id)
@@ -105,7 +128,7 @@ async def _keep_claim(s: Services, opened: OpenedBucket, store: RemoteStore) -> 
                 await _note_backup_off(s, store)
                 noted = True
         except NotWritable:
-            await opened.probe.wait()
+            await (asyncio.sleep(CLAIM_AGAIN_SECONDS) if opened.probe.passed else opened.probe.wait())
         except BucketError:  # It is reported.
             await asyncio.sleep(CLAIM_AGAIN_SECONDS)
         else:

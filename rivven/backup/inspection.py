@@ -84,6 +84,8 @@ class RemoteInspection:
             found |= await status_of(self._store.bucket, self._store.clock.now_ms)
         except BucketError as error:
             found["problem"] = error.message
+        if (fence := self._store.fence) is not None and fence.in_doubt:
+            found |= {"complete_ms": None, "age_seconds": None}  # The backup may be another copy's.
         led = list(self._tiering.led.values())
         faults = list(self._store.faults.open.items())[:LISTED_MAX]
         return found | {

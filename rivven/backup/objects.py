@@ -20,8 +20,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec import Struct, json
 
 from rivven.remote.bucket import Altered, Bucket, Missing
+from rivven.remote.store import BACKUP_FOLDER
 
-FOLDER: Final = "backup/"
+FOLDER: Final = BACKUP_FOLDER
 VERSION: Final = 1
 OBJECT_BYTES_MAX: Final = 1 << 30
 """The most that is read of a snapshot or of a key store."""

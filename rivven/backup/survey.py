@@ -20,7 +20,7 @@ from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, from_offset, topic_folder
-from rivven.remote.store import OWNER_KEY, read_owner
+from rivven.remote.store import FENCE_KEY, OWNER_KEY, read_owner
 
 PARTITIONS_AT_ONCE: Final = 16
 _SPAN: Final = re.compile(r"[0-9]{20}-[0-9]{1,10}-[0-9a-f]{16}(\.page)?")
@@ -127,7 +127,7 @@ class BucketCheck:
         names = await self._names("")
         folders = image().of(RemoteFolders)
         known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
-        names -= {OWNER_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
+        names -= {OWNER_KEY, FENCE_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
         names |= {
             each.key for each in await self._bucket.list(objects.FOLDER) if not objects.is_known(each.key)
         }

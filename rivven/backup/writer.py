@@ -19,6 +19,7 @@ from rivven.backup.objects import L, Label, SnapshotLabel, StoreLabel, WriterHea
 from rivven.cluster.links import Membership
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_heads import AuditHeadKept
+from rivven.cluster.metadata.bucket_fence import FenceAdvanced
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.remote_folders import FolderGivenUp
@@ -96,7 +97,7 @@ class BackupWriter:
         return max(0, self._now_ms() - self.complete_ms) / 1000 if self.complete_ms else math.inf
 
     def _committed(self, events: tuple[Any, ...]) -> None:
-        if not all(isinstance(event, AuditHeadKept) for event in events):
+        if not all(isinstance(event, AuditHeadKept | FenceAdvanced) for event in events):
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
         if any(isinstance(event, TopicDeleted | FolderGivenUp | ImageReplaced) for event in events):
             self._deletions = self._changes

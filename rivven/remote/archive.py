@@ -122,7 +122,7 @@ class Archive:
     def first_lost(self, offset: int) -> int | None:
         """Where the first object with a known fault begins, of those that may reach beyond an offset."""
         names = self.store.faults.by_folder.get(self.folder, ())
-        if "" in names or HEAD_NAME in names:
+        if "" in names or HEAD_NAME in names or self.store.superseded:
             return 0
         for base, name in sorted((int(name[:20]), name) for name in names if name[:20].isdecimal()):
             span = (None if name.endswith(".page") else self.listed(base)) or self._span_at(base)

@@ -21,6 +21,10 @@ REASONS: Final = {
     "conflict": "Another writer uses the prefix",
     "diverged": "Nothing of the partition is uploaded or deleted; was its disk put back from an older copy?",
     "foreign_prefix": "Give each cluster a prefix of its own",
+    "superseded": (
+        "This is an old copy of a disk, or a clone: go back to the newer copy, restore from the bucket, or"
+        " take another prefix. To go on with this copy, stop the other for good and delete the object"
+    ),
     "unknown_topic": "Its objects are kept; delete them by hand if nobody needs them",
     "backup_stalled": "The backup grows older until the key store and the metadata can be uploaded",
     "waits_for_key": "Nothing more of the partition is uploaded, and its local segments stay",

@@ -7,7 +7,8 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, NamedTuple, TypeVar
+from enum import Enum, auto
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -16,9 +17,11 @@ from rivven.clock import Clock
 from rivven.remote.bucket import Body, Bucket, BucketError, Conflict, Denied, Missing, NoVerdict
 from rivven.remote.cache import ReadCache
 from rivven.remote.faults import BucketFaults
-from rivven.remote.manifest import MANIFEST_BYTES_MAX, VERSION, Count
+from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, VERSION, Count
 
 OWNER_KEY = "owner"
+FENCE_KEY = "fence"
+BACKUP_FOLDER = "backup/"
 OWNER_BYTES_MAX = 4096
 CHANGES_MAX = 16
 """Most partitions of a node that change their manifest at once."""
@@ -39,7 +42,34 @@ class ForeignPrefix(BucketError):
 
 
 class NotWritable(BucketError):
-    """The prefix is not claimed, or the probe has not passed. Either has a report of its own."""
+    """The prefix is not claimed, the probe has not passed, or the fence is shut. Each has its own report."""
+
+
+class Change(Enum):
+    """What a request does to the bucket, which decides how much the fence has to do before it."""
+
+    PIECE = auto()
+    """A piece or page has a new name, and counts only once a head lists it."""
+    HEAD = auto()
+    DELETION = auto()
+    BACKUP = auto()
+    """Replaces the metadata or a key store."""
+    HEARTBEAT = auto()
+    """Vouches for the changes before it."""
+
+
+class WriteFence(Protocol):
+    """What is needed here of `cluster.tiering.fence.Fence`."""
+
+    admitted: bool
+    superseded: bool
+    """Another copy of this cluster has gone on with the bucket."""
+
+    @property
+    def in_doubt(self) -> bool:
+        """Whether the bucket is, or may turn out to be, in the hands of another copy."""
+
+    async def permit(self, change: Change) -> None: ...
 
 
 class OwnerMark(Struct, frozen=True):
@@ -94,17 +124,23 @@ class RemoteStore:
         self.cache = ReadCache()
         self.changing = asyncio.Semaphore(CHANGES_MAX)
         self.uploading = asyncio.Semaphore(LARGE_UPLOADS_MAX)
-        self._permitted = permitted
+        self.permitted = permitted
+        self.fence: WriteFence | None = None
+        """Every write and deletion of a running node passes it. A restore has none."""
         self._remembered: OrderedDict[str, tuple[Any, int]] = OrderedDict()
         self._remembered_bytes = 0
         self._failed_at: dict[str, float] = {}
 
     @property
     def writable(self) -> bool:
-        return self.owner is not None and self._permitted()
+        return self.owner is not None and self.permitted() and (self.fence is None or self.fence.admitted)
+
+    @property
+    def superseded(self) -> bool:
+        return self.fence is not None and self.fence.superseded
 
     def check_writable(self) -> OwnerMark:
-        if self.owner is None or not self._permitted():
+        if self.owner is None or not self.writable:
             raise NotWritable("this node may not write to the bucket")
         return self.owner
 
@@ -126,10 +162,10 @@ class RemoteStore:
         """Mark the prefix as this cluster's, or confirm that it still is."""
         mine = OwnerMark(cluster_id, generation)
         while (seen := await self.check_owner(cluster_id, generation))[0] != mine:
-            if not self._permitted():
+            if not self.permitted():
                 raise NotWritable("the bucket has not passed its probe")
             try:
-                await self.put_if(OWNER_KEY, msgspec.json.encode(mine), seen[1])
+                await self._put_if(OWNER_KEY, msgspec.json.encode(mine), seen[1])
             except Conflict:
                 if await self.check_owner(cluster_id, generation) == seen:
                     raise
@@ -158,18 +194,29 @@ class RemoteStore:
 
     async def put_if(self, key: str, content: bytes, etag: str | None) -> str:
         """Replace the version with this ETag, or create the object. A Conflict is not reported."""
+        await self._permit(Change.HEAD if key.endswith(f"/{HEAD_NAME}") else Change.BACKUP)
+        return await self._put_if(key, content, etag)
+
+    async def _put_if(self, key: str, content: bytes, etag: str | None) -> str:
         with self.reporting("replacing manifests"):
             return await self.bucket.put(key, content, if_match=etag, if_absent=etag is None)
 
     async def put(self, key: str, parts: Sequence[Body]) -> None:
-        """Write an object whose name is used only once."""
+        """Write an object whose name is used only once, or a heartbeat."""
+        await self._permit(Change.HEARTBEAT if key.startswith(BACKUP_FOLDER) else Change.PIECE)
         with self.reporting("uploading"):
             await self.bucket.put(key, parts)
 
     async def delete(self, keys: Sequence[str]) -> None:
         self.check_writable()
-        with self.reporting("deleting"):
-            await self.bucket.delete(keys)
+        if keys:
+            await self._permit(Change.DELETION)
+            with self.reporting("deleting"):
+                await self.bucket.delete(keys)
+
+    async def _permit(self, change: Change) -> None:
+        if self.fence is not None:
+            await self.fence.permit(change)
 
     async def list(self, prefix: str) -> Sequence[str]:
         with self.reporting("listing"):

@@ -86,7 +86,8 @@ def test_a_tiered_topic_moves_to_further_processes_and_back(seaweed, tmp_path):
 
 
 def test_an_older_copy_of_the_disk_keeps_its_new_records_also_after_a_restart(seaweed, tmp_path):
-    broker = ShippedBroker(tmp_path, settings=QUICK, extra={"storage": {"remote": seaweed.settings()}})
+    remote = seaweed.settings()
+    broker = ShippedBroker(tmp_path, settings=QUICK, extra={"storage": {"remote": remote}})
     with broker, Client(broker.connection()) as client:
         topic_id = client.topic_id(client.create_topic("orders", **TIERED))
         client.produced("orders", b"in both")
@@ -99,6 +100,9 @@ def test_an_older_copy_of_the_disk_keeps_its_new_records_also_after_a_restart(se
     with broker:
         produce(broker.connection(), "orders", others := VALUES[::-1] * 2)
     with broker, Client(broker.connection()) as client:
+        broker.until(lambda: broker.metric('rivven_remote_faults{reason="superseded"}') == 1)
+        seaweed.delete(f"{remote['prefix']}fence")  # The operator goes on with this copy.
         broker.until(lambda: broker.metric('rivven_remote_faults{reason="diverged"}') == 1)
+        assert broker.metric('rivven_remote_faults{reason="superseded"}') == 0
         wait_for_retention(broker, client)
         assert consume(broker.connection(), "orders") == {0: list(enumerate([b"in both", *others]))}

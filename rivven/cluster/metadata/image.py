@@ -13,6 +13,7 @@ from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.bridges import Bridges
 from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.endings import Endings
@@ -77,6 +78,7 @@ FAMILIES: tuple[type[Family], ...] = (
     Inheritances,
     Bridges,
     RemoteFolders,
+    BucketFence,
 )
 """Every kind of metadata, in the order of a snapshot."""
 

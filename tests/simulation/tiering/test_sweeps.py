@@ -6,7 +6,8 @@ import asyncio
 
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.remote.store import OWNER_KEY
+from rivven.cluster.tiering.fence import POLL_SECONDS
+from rivven.remote.store import FENCE_KEY, OWNER_KEY
 from tests.simulation.tiering.world import TieredWorld
 
 TIERED = {"remote_storage_enable": "true", "remote_log_delete_on_disable": "true"}
@@ -41,13 +42,14 @@ def test_a_folder_is_swept_at_once_and_again_later_and_a_new_era_stays(monkeypat
 
         world.bucket.calls.clear()
         await asyncio.sleep(10)
-        assert not world.bucket.calls, "an idle cluster asks nothing"
+        assert world.bucket.calls.keys() == {"get"}, "an idle cluster only reads the fence"
+        assert world.bucket.calls["get"] <= 3 * 10 / POLL_SECONDS
 
         world.bucket.down = True
         world.decide(DeleteTopic(topic_id))
         await asyncio.sleep(10)
         world.bucket.down = False
-        await world.until(lambda: list(world.objects) == [OWNER_KEY])
+        await world.until(lambda: world.objects.keys() == {OWNER_KEY, FENCE_KEY})
         assert not world.objects.complaints + world.alarms
 
     TieredWorld(size=3).run(scenario)

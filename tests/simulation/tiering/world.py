@@ -14,9 +14,10 @@ from rivven.cluster.metadata.commands import (
     ConfigOperation,
     InitialiseCluster,
 )
-from rivven.cluster.metadata.nodes import UpgradeCluster
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
 from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.tiering.fence import Fence
 from rivven.cluster.tiering.service import Tiering
 from rivven.cluster.tiering.sweeper import Sweeper, use_folder
 from rivven.errors import RivvenError
@@ -56,6 +57,7 @@ class Faults(BucketFaults):
 
 class TieredWorld(World):
     process_kind = Process
+    site = "original"
 
     def __init__(self, seed=0, size=4, *, backup=False):
         super().__init__(seed, size)
@@ -68,7 +70,7 @@ class TieredWorld(World):
         self.machine.decide = lambda command, ticket, _: decide(command, ticket, self.now_ms())
         self.decide(InitialiseCluster("simulated"))
 
-    def enrol(self, node, levels=(1, 6)):
+    def enrol(self, node, levels=LEVELS):
         super().enrol(node, levels)
         self.decide(UpgradeCluster())
 
@@ -93,6 +95,8 @@ class TieredWorld(World):
         process.tiering.flush_ms = 700 if self.backup else None
 
     async def started(self, process):
+        process.fence = Fence(process.store, process.metadata, f"{self.site} {process.node_id}")
+        process.fence.start(process.tasks)
         process.tiering.start()
         sweeper = Sweeper(process.store, process.metadata, lambda: process.node_id == min(self.up))
         process.tasks.spawn(sweeper.run(), "sweep")
@@ -100,7 +104,7 @@ class TieredWorld(World):
         process.tasks.spawn(self.apply_retention(process), "retention")
 
     async def claim(self, process):
-        while not process.store.writable:
+        while process.store.owner is None:
             with suppress(RivvenError):
                 await process.store.claim("simulated", 0)
             await asyncio.sleep(0.05)

@@ -1,0 +1,59 @@
+"""The family that holds the cluster's fencing token. `cluster/tiering/fence.py` keeps its twin in the bucket.
+
+A new token is committed here before it is written to the bucket, and only after the bucket has the one before
+it. So the bucket always has `token` or `previous`, unless another copy of the cluster has gone on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import Nodes
+
+FENCE_LEVEL = 7
+
+
+class AdvanceFence(Struct, frozen=True):
+    """Take `token` if the bucket was `seen` to have the newest one. Reply: the newest `FenceAdvanced`."""
+
+    seen: str
+    token: str
+
+
+class FenceAdvanced(Struct, frozen=True):
+    """`number` counts the tokens. It is 0, and both tokens are empty, before the first one."""
+
+    number: int = 0
+    token: str = ""
+    previous: str = ""
+
+
+class BucketFence:
+    """It is empty without `storage.remote`."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(FenceAdvanced, "bucket-fence", "number"),)
+    commands: ClassVar[tuple[type, ...]] = (AdvanceFence,)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.newest = FenceAdvanced()
+
+    def knows(self, token: str) -> bool:
+        return token in (self.newest.token, self.newest.previous)
+
+    def decide(self, command: AdvanceFence, image: Image, now_ms: int) -> Decided:
+        image.of(Nodes).require_level(FENCE_LEVEL, "fencing tokens")
+        if command.seen != self.newest.token:
+            return (), self.newest
+        event = FenceAdvanced(self.newest.number + 1, command.token, command.seen)
+        return (event,), event
+
+    def apply(self, event: FenceAdvanced, version: int) -> None:
+        self.version, self.newest = version, event
+
+    def events(self) -> Iterator[Any]:
+        return iter([self.newest] if self.newest.number else [])

@@ -1,0 +1,275 @@
+"""Lets only the newest copy of a cluster change the bucket. ADR 30 has the reasons.
+
+The metadata and the object `fence` hold the same random token, and the cluster replaces it whenever it
+changes the bucket. An old copy of the disks therefore finds a token that it does not know. A clone of an idle
+cluster does know the token, so a node that starts first knocks, and a running cluster answers with a new one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from contextlib import suppress
+from typing import Annotated, Any, Final
+
+from msgspec import Meta, Struct, json
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.bucket_fence import FENCE_LEVEL, AdvanceFence, BucketFence, FenceAdvanced
+from rivven.cluster.metadata.commands import InitialiseCluster
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.remote.bucket import BucketError, Conflict, Missing
+from rivven.remote.manifest import VERSION, Count
+from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, Change, NotWritable, RemoteStore
+
+POLL_SECONDS: Final = 2.0
+"""How often a running node looks for a knock."""
+ANSWER_SECONDS: Final = 10.0
+"""A knock without an answer for this long shows that no other copy runs."""
+LEASE_SECONDS: Final = ANSWER_SECONDS / 2
+"""No other copy can have taken over this soon after the mark was read without a knock."""
+STARTING_SECONDS: Final = 0.25
+SUPERSEDED_SECONDS: Final = 5.0
+ADVANCE_SECONDS: Final = 1.0
+"""Uploads and deletions cause at most one new token in this time."""
+STOP_SECONDS: Final = 1.0
+ATTEMPTS_MAX: Final = 20
+
+_log = logging.getLogger("rivven.remote")
+
+
+class FenceMark(Struct, frozen=True):
+    """The content of the object `fence`."""
+
+    cluster_id: str
+    generation: Count
+    number: Count
+    token: Annotated[str, Meta(min_length=1)]
+    place: str
+    """Stands for the data directory of the node that wrote the token, until its machine restarts."""
+    knocked: bool = False
+    version: int = VERSION
+
+
+class Fence:
+    """Implements `remote.store.WriteFence`. `place` is this node's value of `FenceMark.place`."""
+
+    def __init__(self, store: RemoteStore, metadata: MetadataService, place: str) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._place = place
+        self._now = store.clock.monotonic
+        self.admitted = False
+        self.superseded = False
+        self._first_number: int | None = None
+        """Every token with a higher number was made after this process had started."""
+        self._waiting: tuple[FenceMark | None, float] | None = None
+        """The knock, or None for a missing mark, and when this node first saw it."""
+        self._confirmed_at = -math.inf
+        self._changes = self._covered = 0
+        """The changes of the bucket that this node has begun, and how many of them a later token covers."""
+        self._changed = asyncio.Event()
+        self._leaving = self._warned = False
+        self._reading, self._advancing = asyncio.Lock(), asyncio.Lock()
+
+    @property
+    def in_doubt(self) -> bool:
+        return self.superseded or self._waiting is not None
+
+    @property
+    def _tokens(self) -> BucketFence:
+        return self._metadata.image.of(BucketFence)
+
+    @property
+    def _has_level(self) -> bool:
+        nodes = self._metadata.image.nodes
+        return not nodes.by_id or nodes.level >= FENCE_LEVEL
+
+    def start(self, tasks: Tasks) -> None:
+        self._store.fence = self
+        tasks.spawn(self._poll(), "read the fence")
+        tasks.spawn(self._cover_changes(), "advance the fence")
+
+    async def stop(self) -> None:
+        """A cluster that stops loses its quorum, so a node covers its last uploads in advance."""
+        clustered, self._warned = bool(self._metadata.image.nodes.by_id), True
+        self._changes += clustered
+        with suppress(TimeoutError, RivvenError):
+            async with asyncio.timeout(STOP_SECONDS):
+                await self._cover(self._changes)
+        self._leaving = clustered
+
+    async def permit(self, change: Change) -> None:
+        """Return when the change may be sent to the bucket. Raises BucketError."""
+        self._store.check_writable()
+        recent = self._now() - (0 if change is Change.DELETION else LEASE_SECONDS)
+        if change not in (Change.PIECE, Change.HEARTBEAT):
+            self._changes += 1
+            self._changed.set()
+        try:
+            if change in (Change.BACKUP, Change.HEARTBEAT):
+                await self._cover(self._changes)
+            if self._confirmed_at < recent:
+                await self._look()
+        except BucketError:
+            raise
+        except RivvenError as error:
+            raise NotWritable(f"the bucket's fence needs a change of the metadata: {error.message}") from None
+        self._store.check_writable()
+
+    async def _poll(self) -> None:
+        while True:
+            if self._store.owner is not None and (self.superseded or self._store.permitted()):
+                with suppress(RivvenError):  # It is reported.
+                    await self._look()
+            pause = SUPERSEDED_SECONDS if self.superseded else STARTING_SECONDS
+            await asyncio.sleep(POLL_SECONDS if self.admitted else pause)
+
+    async def _cover_changes(self) -> None:
+        while await self._changed.wait():
+            self._changed.clear()
+            try:
+                await self._cover(self._changes)
+            except RivvenError:
+                self._changed.set()
+            await asyncio.sleep(ADVANCE_SECONDS)
+
+    async def _cover(self, changes: int) -> None:
+        """Make sure that copies from before these changes are outdated."""
+        if self._covered < changes and self._has_level and not self._leaving:
+            async with self._advancing:
+                if self._covered < changes:
+                    self._store.check_writable()
+                    await self._advance()
+
+    async def _look(self) -> None:
+        began = self._now()
+        if self._first_number is None:
+            await self._catch_up()
+            self._first_number = self._tokens.newest.number
+        mark, etag = await self._read()
+        if mark is None:
+            if not self._has_level:
+                self._admit(began)
+                return
+            # A running cluster replaces a mark that somebody has deleted, so its absence is like a knock.
+            may_advance = self.admitted or bool(etag) or not self._tokens.newest.number or self._waited(None)
+        elif self.admitted or mark.number > self._first_number:
+            if not mark.knocked:
+                self._admit(began)
+                return
+            may_advance = True
+        elif mark.place == self._place:
+            may_advance = True  # This process has the directory's lock, so the mark's writer has ended.
+        else:
+            if not mark.knocked:
+                await self._write(mark := replace(mark, knocked=True), etag)
+            may_advance = self._waited(mark)
+        if may_advance:
+            async with self._advancing:
+                await self._advance()
+
+    def _waited(self, mark: FenceMark | None) -> bool:
+        if self._waiting is None or self._waiting[0] != mark:
+            self._waiting = mark, self._now()
+        return self._now() - self._waiting[1] >= ANSWER_SECONDS
+
+    def _admit(self, confirmed_at: float) -> None:
+        self.admitted, self._waiting = not self.superseded, None
+        self._confirmed_at = max(self._confirmed_at, confirmed_at)
+
+    async def _advance(self) -> None:
+        """Return when the bucket has a token that was committed after this call began."""
+        changes, goal = self._changes, 0
+        for _ in range(ATTEMPTS_MAX):
+            began = self._now()
+            mark, etag = await self._read()
+            if mark is not None and 0 < goal <= mark.number and not mark.knocked:
+                break
+            token = self._store.random_bytes(16).hex()
+            newest: FenceAdvanced = await self._submit(AdvanceFence(mark.token if mark else "", token))
+            # An earlier token that has not reached the bucket goes there first. A copy may know that one.
+            goal = goal or newest.number + (newest.token != token)
+            if (mark is None or mark.token == newest.previous) and (owner := self._store.owner):
+                with suppress(Conflict):
+                    new = FenceMark(
+                        owner.cluster_id, owner.generation, newest.number, newest.token, self._place
+                    )
+                    await self._write(new, etag)
+                    if newest.number >= goal:
+                        break
+        else:
+            raise NotWritable(f"the object {FENCE_KEY} keeps changing")
+        self._covered = changes
+        self._admit(began)
+
+    async def _read(self) -> tuple[FenceMark | None, str | None]:
+        """This cluster's mark or None, and the object's ETag. Raises NotWritable for another copy's mark."""
+        async with self._reading:
+            mark, etag = await self._fetch()
+            while mark is not None and not self._tokens.knows(mark.token):
+                # Either this node's metadata or the mark that it has read may be a moment behind.
+                await self._catch_up()
+                if self._tokens.knows(mark.token):
+                    break
+                before, (mark, etag) = etag, await self._fetch()
+                if etag == before:
+                    raise self._refuse(
+                        "another copy of this cluster has used the bucket since the copy was made"
+                    )
+            self.superseded = False
+            self._store.faults.clear(FENCE_KEY)
+            return mark, etag
+
+    async def _fetch(self) -> tuple[FenceMark | None, str | None]:
+        store = self._store
+        with store.reporting("reading the fence"):
+            try:
+                got = await store.bucket.get(FENCE_KEY, 0, OWNER_BYTES_MAX)
+            except Missing:
+                return None, None
+        try:
+            mark = json.decode(got.data, type=FenceMark)
+        except (ValueError, RecursionError):
+            raise self._refuse("the object is damaged") from None
+        if mark.version != VERSION:
+            raise self._refuse(f"the object has format {mark.version}, and {VERSION} is known")
+        if (owner := store.owner) is None:
+            raise NotWritable("the prefix is not this cluster's")
+        if (mark.cluster_id, mark.generation) == (owner.cluster_id, owner.generation):
+            return mark, got.etag
+        await store.check_owner(owner.cluster_id, owner.generation)
+        if mark.cluster_id == owner.cluster_id and mark.generation > owner.generation:
+            raise self._refuse("a cluster that was restored from this one has used the bucket")
+        return None, got.etag  # The mark is from before a restore, or from the prefix's former owner.
+
+    def _refuse(self, why: str) -> NotWritable:
+        self.admitted, self.superseded, self._waiting = False, True, None
+        self._first_number = self._tokens.newest.number
+        message = f"{why}, so this node writes and deletes nothing there"
+        self._store.faults.report(FENCE_KEY, "superseded", message)
+        return NotWritable(message)
+
+    async def _write(self, mark: FenceMark, etag: str | None) -> None:
+        if not self._store.permitted():
+            raise NotWritable("the bucket has not passed its probe")
+        with self._store.reporting("replacing the fence"):
+            await self._store.bucket.put(FENCE_KEY, json.encode(mark), if_match=etag, if_absent=etag is None)
+
+    async def _catch_up(self) -> None:
+        """A command that changes nothing returns when this node has all that was committed before it."""
+        await self._submit(InitialiseCluster(self._metadata.image.cluster_id))
+
+    async def _submit(self, command: AdvanceFence | InitialiseCluster) -> Any:
+        try:
+            reply = await self._metadata.submit(command)
+        except RivvenError as error:
+            if not self._warned:
+                _log.warning("remote storage: the fence waits for the metadata: %s", error.message)
+            self._warned = True
+            raise
+        self._warned = False
+        return reply
