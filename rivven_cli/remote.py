@@ -82,8 +82,8 @@ def _has_fault(found: dict[str, Any], reason: str) -> bool:
 def _show_status(found: dict[str, Any]) -> None:
     age = found["age_seconds"]
     lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
-    if _has_fault(found, "superseded"):
-        lacking = "none of this copy"
+    if _has_fault(found, "superseded") or _has_fault(found, "foreign_prefix"):
+        lacking = "none of this node"
     facts = {
         "cluster_id": found["cluster_id"],
         "generation": found["generation"],

@@ -70,6 +70,7 @@ SERIES = [
     ("simulation/quotas/test_rate_sharing.py", "rights", 500, 5_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
+    ("simulation/tiering/test_operator_simulation.py", f"backup {CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_tiering_simulation.py", f"{CLUSTER} log remote", 30, 1_000),
     ("simulation/transactions/test_transactions_simulation.py", TRANSACTIONS, 345, 1_000),
     ("simulation/transactions/test_whole_nodes.py", TRANSACTIONS, 100, 500),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
@@ -24,6 +25,7 @@ from rivven.remote.store import RemoteStore
 
 VERIFY_SECONDS: Final = 20.0
 """After this long an answer ends, and says where the next one goes on."""
+ADMISSION_SECONDS: Final = 3
 LISTED_MAX: Final = 1_000
 """Most faults in a status, and most findings in one answer of `verify`."""
 _FOUND: Final = "verifying "
@@ -84,8 +86,8 @@ class RemoteInspection:
             found |= await status_of(self._store.bucket, self._store.clock.now_ms)
         except BucketError as error:
             found["problem"] = error.message
-        if (fence := self._store.fence) is not None and fence.in_doubt:
-            found |= {"complete_ms": None, "age_seconds": None}  # The backup may be another copy's.
+        if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
+            found |= {"complete_ms": None, "age_seconds": None}  # It says nothing about this node's records.
         led = list(self._tiering.led.values())
         faults = list(self._store.faults.open.items())[:LISTED_MAX]
         return found | {
@@ -96,6 +98,16 @@ class RemoteInspection:
                 {"subject": subject, "reason": why, "message": text} for subject, (why, text) in faults
             ],
         }
+
+    async def _owns_backup(self, generation: int | None) -> bool:
+        """A node that has just started gets a moment to pass the fence."""
+        store = self._store
+        for _ in range(10 * ADMISSION_SECONDS):
+            if store.writable or store.faults.open:
+                break
+            await asyncio.sleep(0.1)
+        admitted = store.fence is None or store.fence.admitted
+        return admitted and store.owner is not None and store.owner.generation == generation
 
     async def verify(
         self, name: str | None, after: tuple[UUID, int, int] | None, *, quick: bool

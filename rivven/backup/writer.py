@@ -15,7 +15,7 @@ from msgspec import json, msgpack
 
 from rivven.backup import objects
 from rivven.backup.backlog import UploadBacklog, UploadProgress
-from rivven.backup.objects import L, Label, SnapshotLabel, StoreLabel, WriterHeartbeat
+from rivven.backup.objects import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.cluster.links import Membership
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_heads import AuditHeadKept
@@ -23,12 +23,12 @@ from rivven.cluster.metadata.bucket_fence import FenceAdvanced
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.remote_folders import FolderGivenUp
-from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.remote_keys import RemoteKeys, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing
-from rivven.errors import RivvenError
+from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.store_copy import topics_in
 from rivven.machine.journal_frames import payload_of
@@ -203,10 +203,24 @@ class BackupWriter:
         content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
         # The condition keeps a write that was given up from arriving after a later one.
         key = objects.store_key(self._generation, member)
-        _, etag = await self._stored(key, Label)
+        found, etag = await self._stored(key, StoreLabel)
+        if found is not None:
+            self._check_no_key_is_lost(found, objects.label_in(key, content, StoreLabel))
         self._store.check_writable()
         await self._store.put_if(key, content, etag)
         self._uploaded = version
+
+    def _check_no_key_is_lost(self, old: StoreLabel, new: StoreLabel) -> None:
+        """The key store lies on a disk of its own, so it can be an old copy although the metadata is not."""
+        image, dropped = self._metadata.image, set(old.remote_keys).difference(new.remote_keys)
+        for state in image.remote_keys.values() if dropped else ():
+            for key_id in dropped.intersection(state.holders):
+                last = set(state.holders[key_id]) <= {new.member} and round_of(key_id) >= state.oldest_round
+                if last and (topic := image.topics_by_id.get(state.topic_id)):
+                    raise StorageFailed(
+                        f"the key store is older than its backup, which has the only remote key of topic"
+                        f" {topic.name}; put the newer key store back, restore, or delete the topic"
+                    )
 
     def _sealed_store(
         self, fields: dict[str, Any], member: int, heads: dict[str, list[int]], secret: bytes

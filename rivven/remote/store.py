@@ -65,10 +65,6 @@ class WriteFence(Protocol):
     superseded: bool
     """Another copy of this cluster has gone on with the bucket."""
 
-    @property
-    def in_doubt(self) -> bool:
-        """Whether the bucket is, or may turn out to be, in the hands of another copy."""
-
     async def permit(self, change: Change) -> None: ...
 
 

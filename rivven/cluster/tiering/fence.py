@@ -76,10 +76,6 @@ class Fence:
         self._reading, self._advancing = asyncio.Lock(), asyncio.Lock()
 
     @property
-    def in_doubt(self) -> bool:
-        return self.superseded or self._waiting is not None
-
-    @property
     def _tokens(self) -> BucketFence:
         return self._metadata.image.of(BucketFence)
 

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.commands import (
     ConfigOperation,
     InitialiseCluster,
 )
+from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
 from rivven.cluster.metadata.remote_folders import RemoteFolders
@@ -98,15 +99,18 @@ class TieredWorld(World):
         process.fence = Fence(process.store, process.metadata, f"{self.site} {process.node_id}")
         process.fence.start(process.tasks)
         process.tiering.start()
-        sweeper = Sweeper(process.store, process.metadata, lambda: process.node_id == min(self.up))
+        sweeper = Sweeper(process.store, process.metadata, partial(self.sweeps, process))
         process.tasks.spawn(sweeper.run(), "sweep")
         process.tasks.spawn(self.claim(process), "claim")
         process.tasks.spawn(self.apply_retention(process), "retention")
 
+    def sweeps(self, process):
+        return process.node_id == min(self.up)
+
     async def claim(self, process):
         while process.store.owner is None:
             with suppress(RivvenError):
-                await process.store.claim("simulated", 0)
+                await process.store.claim("simulated", self.image.of(Identifiers).generation)
             await asyncio.sleep(0.05)
 
     async def apply_retention(self, process):

@@ -1,0 +1,90 @@
+"""Whatever copies of a cluster an operator starts, older state never replaces or deletes newer."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from rivven.backup.inspection import RemoteInspection
+from rivven.cluster.metadata.bucket_fence import BucketFence
+from rivven.cluster.tiering import fence
+from rivven.cluster.tiering.fence import Fence
+from rivven.remote.store import Change, RemoteStore
+from tests.seeds import seeds
+from tests.simulation.tiering.operating import Operator
+
+
+@pytest.fixture(autouse=True)
+def _no_real_threads(monkeypatch):
+    async def at_once(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr("asyncio.to_thread", at_once)
+    monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
+    monkeypatch.setattr("rivven.cluster.tiering.service.RETRY_SECONDS_MAX", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3))
+def test_no_mistake_costs_a_record_that_was_vouched_for(seed):
+    Operator(seed).run()
+
+
+async def _nothing(*_):
+    pass
+
+
+async def _always(*_):
+    return True
+
+
+def _counted_as(kind, other, permit=Fence.permit):
+    return lambda own, change: permit(own, other if change is kind else change)
+
+
+def _in_one_place(own, store, metadata, _place, make=Fence.__init__):
+    make(own, store, metadata, "here")
+
+
+OLDER, FENCED, MISSING = "older state", "rightful copy was fenced|from its running original", "is missing"
+WITHOUT_A_RULE = {
+    "an unknown token shuts the fence": (BucketFence, "knows", lambda *_: True, f"{OLDER}|{FENCED}|says why"),
+    "the previous token is known": (
+        BucketFence,
+        "knows",
+        lambda own, token: token == own.newest.token,
+        FENCED,
+    ),
+    "a node that starts waits for an answer": (fence, "ANSWER_SECONDS", 0, FENCED),
+    "a running node answers": (fence, "POLL_SECONDS", 1000, FENCED),
+    "only the same directory need not wait": (Fence, "__init__", _in_one_place, FENCED),
+    "uploads bring a new token": (Fence, "_cover_changes", _nothing, OLDER),
+    "a new token comes before the metadata": (
+        Fence,
+        "permit",
+        _counted_as(Change.BACKUP, Change.HEAD),
+        OLDER,
+    ),
+    "a new token comes before a heartbeat": (
+        Fence,
+        "permit",
+        _counted_as(Change.HEARTBEAT, Change.PIECE),
+        OLDER,
+    ),
+    "a confirmation expires": (fence, "LEASE_SECONDS", math.inf, OLDER),
+    "every change passes the fence": (RemoteStore, "_permit", _nothing, OLDER),
+    "a fenced copy vouches for nothing": (RemoteInspection, "_owns_backup", _always, MISSING),
+}
+"""What to replace, and the complaint that must follow."""
+
+
+@pytest.mark.slow
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rule", WITHOUT_A_RULE)
+def test_the_simulation_notices_a_rule_that_is_switched_off(monkeypatch, rule):
+    *switch, complaint = WITHOUT_A_RULE[rule]
+    monkeypatch.setattr(*switch)
+    with pytest.raises(AssertionError, match=complaint):
+        for seed in range(80):
+            Operator(4 * (seed // 2) + seed % 2).run()  # Single nodes are enough, and are quicker.
