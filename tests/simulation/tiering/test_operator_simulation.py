@@ -14,6 +14,8 @@ from rivven.remote.store import Change, RemoteStore
 from tests.seeds import seeds
 from tests.simulation.tiering.operating import Operator
 
+SEEDS = seeds(3)
+
 
 @pytest.fixture(autouse=True)
 def _no_real_threads(monkeypatch):
@@ -26,7 +28,7 @@ def _no_real_threads(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_no_mistake_costs_a_record_that_was_vouched_for(seed):
     Operator(seed).run()
 
