@@ -1,7 +1,7 @@
 """Data keys of payloads: made here, wrapped and opened by a key provider, kept in memory with bounds.
 
-A driver. The provider is asked once for each new data key, and once for each that others have made. What is
-there is had without waiting; a key is replaced long before it must be, beside the work that goes on with it.
+A driver. The provider wraps and unwraps each new data key once, and unwraps once each that others have made.
+A key in memory needs no wait. It is replaced in the background, long before it must be.
 """
 
 from __future__ import annotations
@@ -16,7 +16,14 @@ from typing import Final, TypeVar
 
 from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
 from rivven_keys.clock import Clock
-from rivven_keys.provider import GCP_VERSIONS, KeyMismatch, KeyProvider, KeyProviderError
+from rivven_keys.provider import (
+    GCP_VERSIONS,
+    KeyMismatch,
+    KeyProvider,
+    KeyProviderError,
+    KeyRefused,
+    check_opens,
+)
 
 USES_MAX: Final = 1 << 30
 """Most uses of a data key with random nonces.
@@ -68,6 +75,7 @@ class PayloadKeys:
         self._lifetime_secs = lifetime_secs
         self._uses_max = uses_max
         self._keys_max = keys_max
+        self._warned_unchecked = False
         self._sealing: OrderedDict[str, _SealInUse] = OrderedDict()
         self._opening: OrderedDict[tuple[str, bytes], PayloadSeal] = OrderedDict()
         self._renewals: dict[str, threading.Thread] = {}
@@ -112,6 +120,16 @@ class PayloadKeys:
         """A new data key, used from now on."""
         data_key = os.urandom(KEY_BYTES)
         wrapped = self._provider.wrap(self._kek, data_key, _context(topic))
+        try:
+            check_opens(self._provider, wrapped, data_key, _context(topic))
+        except KeyRefused as error:
+            if not error.access_denied:  # A producer may be allowed to encrypt only.
+                raise
+            if not self._warned_unchecked:
+                self._warned_unchecked = True
+                _log.warning(
+                    "%s: data keys are used unchecked without the right to decrypt: %s", topic, error
+                )
         fields = self._rules.fields(topic)
         paths = fields.paths if fields is not None else ()
         header = KeyHeader(os.urandom(_KEY_ID_BYTES).hex(), wrapped, paths).encode()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
+from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -39,6 +40,12 @@ from rivven_keys.settling import Settling
 PAGES: Final = 100
 """Most pages of versions that `describe` reads. Each has up to 1,000."""
 
+PRIMARY_SETTLE_SECONDS: Final = 86_400.0
+"""How long after a rotation an older primary version counts as a late answer. Google states several hours."""
+READS_PER_MINUTE: Final = 20
+"""Beyond this rate, as when many topics are created, `current_id` reuses a read for `REUSE_SECONDS`."""
+REUSE_SECONDS: Final = 10.0
+
 _ID: Final = re.compile(rf"(?P<key>{GCP_KEY.pattern}){GCP_VERSIONS}(?P<number>[1-9][0-9]{{0,8}})", re.ASCII)
 _STATES: Final[dict[str, KekState]] = {
     "ENABLED": "enabled",
@@ -58,30 +65,53 @@ class GcpKmsProvider:
         """Connects to nothing yet. `earlier_changes`: see `Settling`."""
         self._key = config.key_id
         self._session = GcpSession(config)
-        self._made: dict[str, dict[str, Any]] = {}
-        """By key: the version that this process has made primary, which the service may show late."""
+        self._clock = clock or SystemClock()
+        self._made: dict[str, tuple[str, float]] = {}
+        """By key: the version that this process has made primary, and until when the service may lag."""
+        self._last_primary: dict[str, tuple[str, float]] = {}
+        """By key: the primary version at the last read, and the time of that read."""
+        self._read_at = deque([float("-inf")] * READS_PER_MINUTE, READS_PER_MINUTE)
         self._unused: dict[str, str] = {}
         """By key: a version that a rotation created but could not make primary. The next rotation uses it."""
         self._scheduled: dict[str, dict[str, Any]] = {}
         """The versions whose destruction this process has scheduled, as the service answered then."""
-        self._settling = Settling(
-            clock or SystemClock(), config.timeout_secs, earlier_changes=earlier_changes
-        )
+        self._settling = Settling(self._clock, config.timeout_secs, earlier_changes=earlier_changes)
 
     # -- wrapping --------------------------------------------------------------------------------------------
 
     def current_id(self, key: str) -> str:
-        return _name(self._primary(self._named(key)))
+        name, now = self._named(key), self._clock.monotonic()
+        last, read_at = self._last_primary.get(name, ("", float("-inf")))
+        if now - self._read_at[0] < 60 and now - read_at < REUSE_SECONDS:
+            return self._made_instead_of(name, last) or last
+        self._read_at.append(now)
+        return _name(self._primary(name))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
         if len(plain) > PLAIN_BYTES_MAX:
             raise KeyRefused(f"{len(plain)} bytes are more than a provider wraps")
-        key_id = self.current_id(key)
-        answer = self._call(key_id, ":encrypt", _checked("plaintext", plain) | _bound(key_id, context))
-        verified = ("verifiedPlaintextCrc32c", "verifiedAdditionalAuthenticatedDataCrc32c")
-        if answer.get("name") != key_id or not all(answer.get(field) is True for field in verified):
-            raise ProviderUnavailable(f"{key_id}:encrypt: the request was damaged on its way")
-        return WrappedKey(self.name, key_id, _received(answer, "ciphertext", BLOB_BYTES_MAX))
+        name = self._named(key)
+
+        def encrypt(key_id: str, path: str) -> WrappedKey | None:
+            body = _checked("plaintext", plain) | _bound(key_id, context)
+            answer = self._call(key_id, ":encrypt", body, path=path)
+            verified = ("verifiedPlaintextCrc32c", "verifiedAdditionalAuthenticatedDataCrc32c")
+            if answer.get("name") != key_id or not all(answer.get(field) is True for field in verified):
+                return None
+            return WrappedKey(self.name, key_id, _received(answer, "ciphertext", BLOB_BYTES_MAX))
+
+        # A project has only 300 reads a minute. A request to the key itself uses the primary version and
+        # names it, so the key is read only when that has changed.
+        if name in self._last_primary:
+            last, _ = self._last_primary[name]
+            made = self._made_instead_of(name, last)
+            with suppress(KeyRefused, KeyGone):
+                if wrapped := encrypt(made or last, made or name):
+                    return wrapped
+        key_id = _name(self._primary(name))
+        if wrapped := encrypt(key_id, key_id):
+            return wrapped
+        raise ProviderUnavailable(f"{key_id}:encrypt: the request was damaged on its way")
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         if wrapped.provider != self.name:
@@ -114,7 +144,7 @@ class GcpKmsProvider:
         key_id = self._unused[name] = _name(made)
         self._settling.changed(key_id)
         self._call(key_id, ":updatePrimaryVersion", {"cryptoKeyVersionId": str(_number(made))}, path=name)
-        self._made[name] = made
+        self._made[name] = key_id, self._clock.monotonic() + PRIMARY_SETTLE_SECONDS
         self._unused.pop(name, None)
         return key_id
 
@@ -123,7 +153,7 @@ class GcpKmsProvider:
         version = self._confirmed(key_id)
         if _state(version) in ("enabled", "disabled"):
             try:
-                if key_id == self.current_id(_split(key_id)[0]):
+                if key_id == _name(self._primary(_split(key_id)[0])):
                     raise KeyRefused(f"{key_id} is the current key: rotate first")
                 version = self._call(key_id, ":destroy", {})
             except KeyGone as error:  # It was there a moment ago.
@@ -174,10 +204,19 @@ class GcpKmsProvider:
         primary = self._call(name).get("primary")
         if not isinstance(primary, dict):
             raise KeyRefused(f"{name} has no primary version: its purpose must be ENCRYPT_DECRYPT")
-        made = self._made.get(name)
-        if made is not None and self._settling.recent(_name(made)) and _number(primary) < _number(made):
-            return made
+        shown = _name(primary)
+        self._last_primary[name] = shown, self._clock.monotonic()
+        if (made := self._made_instead_of(name, shown)) and made != shown:
+            version = self._call(made)
+            if _state(version) == "enabled":
+                return version
+            self._made.pop(name, None)  # The key's owner has undone the rotation.
         return primary
+
+    def _made_instead_of(self, name: str, shown: str) -> str | None:
+        """The version that this process has lately made primary, unless the service shows a newer one."""
+        made, until = self._made.get(name, (shown, float("-inf")))
+        return made if self._clock.monotonic() < until and _split(shown)[1] <= _split(made)[1] else None
 
     def _confirmed(self, key_id: str) -> dict[str, Any]:
         """A version's description. Raises KeyGone only if the version is certainly gone."""
@@ -186,7 +225,7 @@ class GcpKmsProvider:
             version = self._call(key_id)
         except KeyGone as error:
             try:
-                self.current_id("")
+                self._primary(self._named(""))
             except KeyGone as default:  # A service that does not know the default key proves nothing.
                 raise KeyRefused(str(default)) from None
             if self._settling.proves(key_id):

@@ -171,7 +171,7 @@ def _refusal(path: str, code: int, answer: object) -> KeyProviderError:
     if status == "NOT_FOUND":
         return KeyGone(f"{text}: there is no such key")
     if status != "INVALID_ARGUMENT":
-        return KeyRefused(text + _HINTS.get(status, ""))
+        return KeyRefused(text + _HINTS.get(status, ""), access_denied=status == "PERMISSION_DENIED")
     if re.search(r"(?i)crc32c|checksum", str(error.get("message"))):
         return ProviderUnavailable(f"{text}: the request was damaged on its way")
     return InvalidArgument(text)

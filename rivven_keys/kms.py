@@ -12,12 +12,21 @@ import logging
 import re
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from rivven_keys.clock import Clock, SystemClock
 from rivven_keys.extras import importing
-from rivven_keys.kms_session import ARN, client_config, open_session, region_of
+from rivven_keys.kms_session import (
+    ARN,
+    EXPIRED,
+    client_config,
+    credentials_version,
+    open_session,
+    region_of,
+    shared_files,
+)
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     KEY_ID_CHARACTERS_MAX,
@@ -107,6 +116,8 @@ class KmsProvider:
         self._clock = clock or SystemClock()
         self._lock = threading.Lock()
         self._session: Any = None
+        self._shared_files = shared_files()
+        self._credentials_version: int | None = None
         self._clients: dict[str, Any] = {}
         self._moved: dict[str, tuple[str, float]] = {}
         self._unused: dict[str, str] = {}
@@ -365,6 +376,8 @@ class KmsProvider:
             client = self._client(key_id)
             answer: dict[str, Any] = getattr(client, xform_name(operation))(**parameters)
         except ClientError as error:
+            if error.response.get("Error", {}).get("Code") in EXPIRED:
+                self._drop_clients()
             raise _refusal(key_id, error) from None
         except NoRegionError:
             raise KeyRefused("no region: set kms.region") from None
@@ -382,6 +395,10 @@ class KmsProvider:
         arn = ARN.match(key_id)
         region = (arn["region"] if arn and self._config.endpoint_url is None else "") or ""
         with self._lock:
+            with suppress(ValueError):  # While a secret cannot be read, the session stays in use.
+                version = credentials_version(self._config, self._shared_files)
+                if version != self._credentials_version:
+                    self._credentials_version, self._session, self._clients = version, None, {}
             if self._session is None:
                 self._session = open_session(self._config)
             client = self._clients.get(region)
@@ -417,7 +434,8 @@ def _refusal(key_id: str, error: ClientError) -> KeyProviderError:
         return KeyGone(f"{text}: there is no such key")
     if code in _OVERLOADED or status >= 500 or status == 429:
         return ProviderUnavailable(text)
-    return KeyRefused(f"{text}: {_HINTS[code]}" if code in _HINTS else text)
+    text = f"{text}: {_HINTS[code]}" if code in _HINTS else text
+    return KeyRefused(text, access_denied=code == "AccessDeniedException")
 
 
 def _alias_of(name: str) -> str | None:

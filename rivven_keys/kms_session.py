@@ -5,7 +5,10 @@ It needs the extra `aws` and requests no keys. Configured secrets are passed to 
 
 from __future__ import annotations
 
+import os
 import re
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 from rivven_keys.extras import importing
@@ -29,6 +32,9 @@ CONNECTIONS_MAX: Final = 16
 """Most concurrent calls, which a start with many topics needs."""
 ROLE_SESSION_NAME: Final = "rivven"
 
+EXPIRED: Final = ("ExpiredToken", "ExpiredTokenException")
+"""Error codes after which a session is opened anew, because the SDK keeps credentials that name no expiry."""
+
 ARN: Final = re.compile(r"arn:[\w-]+:kms:(?P<region>[\w-]+):(?P<account>\d{12}):(?P<resource>[\w:/.-]+)$")
 """Matches the ARN of a key or an alias."""
 
@@ -41,6 +47,23 @@ def client_config(config: KmsSettings) -> ClientConfig:
         retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
         max_pool_connections=CONNECTIONS_MAX,
     )
+
+
+def shared_files() -> list[str]:
+    """The files in which the SDK's own chain looks for credentials."""
+    core = botocore.session.Session()
+    return [core.get_config_variable(name) for name in ("credentials_file", "config_file")]
+
+
+def credentials_version(config: KmsSettings, files: list[str]) -> int:
+    """A number that changes with the credentials, which a session reads only once. Raises ValueError."""
+    references = (config.access_key_id, config.secret_access_key, config.external_id)
+    contents: list[str | bytes] = [each.reveal() for each in references if each is not None]
+    if config.access_key_id is None:
+        for file in files:
+            with suppress(OSError, RuntimeError):  # RuntimeError: the user has no home directory.
+                contents.append(Path(os.path.expandvars(file)).expanduser().read_bytes())
+    return hash(tuple(contents))
 
 
 def open_session(config: KmsSettings) -> Any:

@@ -38,7 +38,7 @@ from rivven_keys.settling import Settling
 
 with importing("pkcs11"):
     from pkcs11 import Attribute, GCMParams, KeyType, Mechanism, MechanismFlag, ObjectClass
-    from pkcs11.exceptions import PKCS11Error
+    from pkcs11.exceptions import EncryptedDataInvalid, EncryptedDataLenRange, GeneralError, PKCS11Error
 
 _ID: Final = re.compile(r"(?P<label>[A-Za-z0-9._-]{1,128}):v(?P<number>[1-9][0-9]{0,8})-[0-9a-f]{8}")
 _ROTATED: Final = re.compile(rb"rivven-v(?P<number>[1-9][0-9]{0,8})-(?P<ms>[0-9]{1,15})-[0-9a-f]{8}")
@@ -80,7 +80,17 @@ class Pkcs11Provider:
                 raise KeyRefused(
                     f"{current.key_id} could leave the token: it must be sensitive and not extractable"
                 )
-            return WrappedKey(self.name, current.key_id, _encrypt(current, plain, associated_data(context)))
+            associated = associated_data(context)
+            blob = _encrypt(current, plain, associated)
+            # In FIPS mode some tokens replace the caller's nonce, and may append their own to the result.
+            with suppress(EncryptedDataInvalid, EncryptedDataLenRange, GeneralError):  # a wrong tag
+                expected = NONCE_BYTES + len(plain) + TAG_BYTES
+                if len(blob) == expected and _decrypt(current, blob, associated) == plain:
+                    return WrappedKey(self.name, current.key_id, blob)
+            raise KeyRefused(
+                f"{current.key_id} does not open what it has just wrapped: the token must use the caller's "
+                "nonce for AES-GCM, which some do not in FIPS mode"
+            )
 
         return self._with_versions(key, seal)
 

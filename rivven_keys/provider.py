@@ -7,10 +7,11 @@ error names anything that is secret: neither keys, nor tokens, nor what was to b
 
 from __future__ import annotations
 
+import hmac
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 from uuid import UUID
 
 from rivven_keys.errors import StorageFailed
@@ -50,6 +51,11 @@ class ProviderUnavailable(KeyProviderError):
 
 class KeyRefused(KeyProviderError):
     """The provider refuses: access is denied, the key is disabled, or it lacks the operation."""
+
+    def __init__(self, *arguments: Any, access_denied: bool = False) -> None:
+        """`access_denied` means that these credentials lack the right for the call. Others may have it."""
+        super().__init__(*arguments)
+        self.access_denied = access_denied
 
 
 class KeyGone(KeyProviderError):
@@ -111,6 +117,26 @@ class KeyProvider(Protocol):
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         """The plain bytes. Raises KeyProviderError: KeyMismatch when the context is not that of `wrap`."""
         ...
+
+
+def check_opens(provider: KeyProvider, wrapped: WrappedKey, plain: bytes, context: Mapping[str, str]) -> None:
+    """Unwrap a key that was just wrapped, before anything depends on it.
+
+    Raises ProviderUnavailable or KeyRefused, but never KeyGone, which callers take for a destruction.
+    """
+    unusable = f"the key provider {provider.name} does not open what it has just wrapped"
+    too_long = len(wrapped.blob) > BLOB_BYTES_MAX or len(wrapped.key_id) > KEY_ID_CHARACTERS_MAX
+    if too_long or wrapped.provider != provider.name:
+        raise KeyRefused(f"what the key provider {provider.name} has wrapped is too long or has another name")
+    try:
+        opened = provider.unwrap(wrapped, context)
+    except KeyGone as error:  # A replica of the service may not know a new KEK yet.
+        raise ProviderUnavailable(f"{unusable}: {error}") from None
+    except (KeyMismatch, KeyRefused) as error:
+        denied = isinstance(error, KeyRefused) and error.access_denied
+        raise KeyRefused(f"{unusable}: {error}", access_denied=denied) from None
+    if not isinstance(opened, bytes | bytearray) or not hmac.compare_digest(opened, plain):
+        raise KeyRefused(f"{unusable}: it returns another key")
 
 
 class KeyLifecycle(Protocol):

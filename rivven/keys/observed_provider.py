@@ -22,6 +22,7 @@ from rivven_keys.provider import (
     KeyRefused,
     ProviderUnavailable,
     WrappedKey,
+    check_opens,
 )
 
 OPERATIONS: Final = ("current_id", "wrap", "unwrap", "rotate", "destroy", "state", "describe")
@@ -61,7 +62,14 @@ class ObservedProvider:
         return self._observed("current_id", lambda: self._provider.current_id(self.named(key)))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
-        return self._observed("wrap", lambda: self._provider.wrap(self.named(key), plain, context))
+        """Every key that the broker stores is wrapped here, and is returned only once it has opened."""
+
+        def checked() -> WrappedKey:
+            wrapped = self._provider.wrap(self.named(key), plain, context)
+            check_opens(self, wrapped, plain, context)
+            return wrapped
+
+        return self._observed("wrap", checked)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         return self._observed("unwrap", lambda: self._provider.unwrap(wrapped, context))

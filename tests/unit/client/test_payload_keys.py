@@ -54,11 +54,11 @@ def test_the_provider_is_asked_once_for_a_topic_and_once_by_a_reader(world: Worl
     seals = {writer.sealing("t", 1) for _ in range(100)}
     [seal] = seals
     assert writer.can_seal("t") and writer.can_open("t", seal.header)
-    assert world.provider.calls == {"wrap": 1}
+    assert world.provider.calls == {"wrap": 1, "unwrap": 1}
     assert not reader.can_open("t", seal.header)
     assert {reader.opening("t", seal.header).open(seal.seal(bytes(12), b"x")) for _ in range(100)} == {b"x"}
     assert reader.can_open("t", seal.header)
-    assert world.provider.calls == {"wrap": 1, "unwrap": 1, "current_id": 1}
+    assert world.provider.calls == {"wrap": 1, "unwrap": 2, "current_id": 1}
 
 
 def test_threads_that_need_a_first_key_get_the_same_one(world: World) -> None:
@@ -165,6 +165,7 @@ def test_a_key_of_a_stranger_proves_nothing(world: World) -> None:
     """A KMS key may be open to everybody, its owner's account is in its id; here names stand for accounts."""
     world.provider.rotate("stranger")
     forged = world.process(kek="stranger").sealing("t", 1)
+    world.provider.calls.clear()
     with pytest.raises(PayloadDamaged, match=r"by stranger:k1-\w+, which is not ours; .*'stranger' in"):
         world.process().opening("t", forged.header)
     assert world.provider.calls["unwrap"] == 0

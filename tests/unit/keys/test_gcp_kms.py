@@ -217,3 +217,41 @@ def test_payloads_open_after_a_rotation_but_not_under_a_strangers_key(kms, conne
         assert reader.open("t", *sealed) == b"x"
         with pytest.raises(PayloadDamaged, match="not ours"):
             reader.open("t", *foreign)
+
+
+def reads(kms):
+    return sum(request.method == "GET" for request in kms.requests)
+
+
+def test_wraps_cost_no_reads_and_still_follow_the_services_rotation(kms, connect):
+    provider = connect()
+    assert {provider.wrap("", PLAIN, CONTEXT).key_id for _ in range(5)} == {FIRST}
+    kms.rotate()
+    wrapped = [provider.wrap("", PLAIN, CONTEXT) for _ in range(5)]
+    assert {(each.key_id, provider.unwrap(each, CONTEXT)) for each in wrapped} == {(SECOND, PLAIN)}
+    assert reads(kms) == 2
+
+
+def test_many_new_topics_share_the_check_of_their_key(kms, connect):
+    provider = connect(clock=(clock := HandClock()))
+    assert {provider.current_id("") for _ in range(400)} == {FIRST} and reads(kms) <= 30
+    kms.rotate()
+    clock.seconds += 10
+    assert provider.current_id("") == SECOND
+
+
+def test_an_old_primary_is_not_used_for_hours_unless_the_new_one_is_disabled(kms, connect):
+    provider = connect(clock=(clock := HandClock()))
+    provider.rotate("")
+    kms.primary[KEY] = FIRST
+    clock.seconds += 6 * 3600
+    assert provider.wrap("", PLAIN, CONTEXT).key_id == provider.current_id("") == SECOND
+    kms.versions[SECOND]["state"] = "DISABLED"
+    assert provider.wrap("", PLAIN, CONTEXT).key_id == FIRST
+
+
+def test_a_producer_that_may_only_encrypt_goes_on(kms, connect):
+    kms.fault(":decrypt", *failure("PERMISSION_DENIED"), times=1)
+    with Payloads(connect()) as producer, Payloads(connect()) as consumer:
+        assert consumer.open("t", *producer.seal("t", b"x")) == b"x"
+    assert not kms.faults

@@ -12,6 +12,7 @@ import pytest
 
 from rivven.config.storage import KmsConfig
 from rivven.testing.canary import leaks
+from rivven_client.payloads import Payloads
 from rivven_keys.kms import KmsProvider
 from rivven_keys.kms_session import region_of
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
@@ -126,6 +127,28 @@ def test_no_credentials_may_be_a_matter_of_time(
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, environment()[name])
     assert provider.current_id("") == aws.aliases[ScriptedKms.ALIAS]
+
+
+def test_renewed_files_of_credentials_are_read(aws, connect, monkeypatch, tmp_path):
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    shared, own = tmp_path / "credentials", tmp_path / "id"
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(shared))
+    providers = connect(), connect(access_key_id=f"file:{own}", secret_access_key=f"file:{own}")
+    for user in ("OLD", "NEW"):
+        shared.write_text(f"[default]\naws_access_key_id = {user}\naws_secret_access_key = secret\n")
+        own.write_text(user)
+        for provider in providers:
+            provider.current_id("")
+    own.unlink()
+    providers[1].current_id("")
+    assert [signed_with(request)[0] for request in aws.requests] == ["OLD", "OLD", "NEW", "NEW", "NEW"]
+
+
+def test_a_producer_that_may_only_encrypt_goes_on(aws, connect):
+    aws.refuse("Decrypt", "AccessDeniedException")
+    with Payloads(connect()) as producer:
+        assert producer.seal("orders", b"value")[0] != b"value"
+    assert len(aws.asked("Decrypt")) == 1
 
 
 # -- the role ------------------------------------------------------------------------------------------------

@@ -124,8 +124,8 @@ def test_calls_are_counted_by_what_came_of_them() -> None:
         with pytest.raises(KeyProviderError):
             provider.unwrap(wrapped, {})
         assert provider.calls("unwrap", outcome) == 1
-    assert provider.calls("wrap", "ok") == 1
-    assert sum(provider.calls(operation, outcome) for operation in OPERATIONS for outcome in OUTCOMES) == 6
+    assert provider.calls("wrap", "ok") == provider.calls("unwrap", "ok") == 1
+    assert sum(provider.calls(operation, outcome) for operation in OPERATIONS for outcome in OUTCOMES) == 7
 
 
 TOKEN_SECTION = {"key_source": "pkcs11", "pkcs11": {"module": "m.so", "token": "t", "pin": "env:PIN"}}

@@ -184,3 +184,13 @@ def test_payloads_open_after_a_rotation_but_not_under_a_strangers_key(token, pro
         assert reader.open("t", *sealed) == b"x"
         with pytest.raises(PayloadDamaged, match="not ours"):
             reader.open("t", *foreign)
+
+
+@pytest.mark.parametrize("appended", [b"", b"the token's!"])
+def test_a_token_that_replaces_the_nonce_wraps_nothing(provider, monkeypatch, appended):
+    encrypt = implementation._encrypt
+    monkeypatch.setattr(
+        implementation, "_encrypt", lambda *given: bytes(12) + encrypt(*given)[12:] + appended
+    )
+    with pytest.raises(KeyRefused, match="the caller's nonce"):
+        provider.wrap("", PLAIN, CONTEXT)
