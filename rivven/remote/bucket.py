@@ -45,6 +45,14 @@ class WrongRegion(BucketError):
     reason = "wrong_region"
 
 
+class Redirected(WrongRegion):
+    """A write was not sent on to the region to which the server redirects."""
+
+    def __init__(self, region: str) -> None:
+        super().__init__(f"the server redirects to {region}, which is not storage.remote.region")
+        self.region = region
+
+
 class NoConditions(BucketError):
     """The server ignores or refuses conditional writes."""
 

@@ -33,7 +33,7 @@ REASONS: Final = {
 }
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
-_OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket")
+OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket", "wrong_region")
 """These hit everything that the node tries, so only the first subject gets a line."""
 
 
@@ -50,7 +50,7 @@ class BucketFaults:
     def report(self, subject: str, reason: str, message: str) -> None:
         """Raise the alert. The line is written once, however often the same fault is found again."""
         before = self.open.get(subject)
-        told = reason in _OF_THE_WHOLE_BUCKET and any(found == reason for found, _ in self.open.values())
+        told = reason in OF_THE_WHOLE_BUCKET and any(found == reason for found, _ in self.open.values())
         self.open[subject] = (reason, message)
         folder, name = _split(subject)
         self.by_folder.setdefault(folder, set()).add(name)

@@ -13,12 +13,11 @@ from rivven.remote.bucket import (
     Bucket,
     BucketError,
     Conflict,
-    Denied,
-    NoBucket,
     NoConditions,
     NoVerdict,
+    Redirected,
 )
-from rivven.remote.faults import BucketFaults
+from rivven.remote.faults import OF_THE_WHOLE_BUCKET, BucketFaults
 from rivven.remote.store import ForeignPrefix
 
 FOLDER: Final = "probe/"
@@ -79,7 +78,7 @@ class BucketProbe:
             return False
         for subject, (reason, _) in list(self._faults.open.items()):
             # Nobody may repeat a read that has failed, and its alert would then never end.
-            if subject == self._name or reason in (NoVerdict.reason, Denied.reason, NoBucket.reason):
+            if subject == self._name or reason in OF_THE_WHOLE_BUCKET:
                 self._faults.clear(subject)
         self._passed.set()
         return True
@@ -92,7 +91,12 @@ class BucketProbe:
         listed = await bucket.list(FOLDER)
         if self.check_owner is not None:
             await self.check_owner()
-        first = await bucket.put(key, b"first")
+        try:
+            first = await bucket.put(key, b"first")
+        except Redirected as redirect:
+            if self.check_location is not None:  # It audits the refusal.
+                self.check_location(redirect.region.lower())
+            raise
         with contextlib.suppress(Conflict):
             await bucket.put(key, b"wrong", if_absent=True)
             raise NoConditions("the server has replaced an object in spite of If-None-Match")

@@ -159,6 +159,8 @@ class S3Bucket:
             error, value = "NoVerdict", f"the worker process failed: {lost}"
         finally:
             abandoned = True  # A cancelled call that still waits for its thread is never made.
+        if error == "Redirected":
+            raise seam.Redirected(value)
         if error:
             kind: type[seam.BucketError] = getattr(seam, error)
             raise kind(f"{name} {self._prefix}{subject}: {value}")

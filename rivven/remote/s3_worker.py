@@ -11,9 +11,11 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import socket
 import sys
 import threading
+from functools import partial
 from typing import Any, Final
 
 from botocore.config import Config as ClientConfig
@@ -23,7 +25,7 @@ from botocore.parsers import ResponseParserError
 
 from rivven.remote.s3_frames import receive, send
 from rivven_keys.errors import RivvenError
-from rivven_keys.kms_session import open_session
+from rivven_keys.kms_session import EXPIRED, credentials_version, open_session, shared_files
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import KmsSettings
 
@@ -35,13 +37,21 @@ _UPLOAD_NICENESS: Final = 10
 """The MD5 of a piece costs more than storing it did, and must not take the processor from producers."""
 
 
+class _Redirected(Exception):
+    """boto3 was about to write to the region in the argument."""
+
+
 class S3Calls:
     """The operations, on plain values. Each returns its fields and its bytes."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
         self._bucket = settings["bucket"]
-        self._references = {name: SecretReference(settings[name]) for name in _SECRETS if settings[name]}
+        login: dict[str, Any] = {name: SecretReference(settings[name]) for name in _SECRETS if settings[name]}
+        login |= {name: settings[name] for name in ("region", "role_arn", "timeout_secs")}
+        self._login = KmsSettings("", **login)
+        self._shared_files = shared_files()
+        self._bare_etags = False
         self._lock = threading.Lock()
         self._made: tuple[int, Any] | None = None
 
@@ -58,7 +68,11 @@ class S3Calls:
             except ValueError as error:
                 return ["Denied", str(error)], []
             value, data = getattr(self, name)(client, body, **arguments)
+        except _Redirected as error:
+            return ["Redirected", str(error)], []
         except ClientError as error:
+            if error.response.get("Error", {}).get("Code") in EXPIRED:
+                self._made = None
             return _refusal(error, conditional=bool(arguments.get("conditions"))), []
         except (NoCredentialsError, PartialCredentialsError, RivvenError):
             self._made = None  # A client remembers that it found none.
@@ -73,16 +87,15 @@ class S3Calls:
 
     def _client(self) -> Any:
         """The client is made anew when a file of credentials has changed."""
-        current = hash(tuple(reference.reveal() for reference in self._references.values()))
+        current = credentials_version(self._login, self._shared_files)
         with self._lock:
             if (made := self._made) is None or made[0] != current:
                 made = self._made = current, self._new_client()
             return made[1]
 
     def _new_client(self) -> Any:
-        settings, more = self._settings, dict[str, Any](self._references)
+        settings = self._settings
         region, seconds, endpoint = settings["region"], settings["timeout_secs"], settings["endpoint_url"]
-        login = KmsSettings("", region, role_arn=settings["role_arn"], timeout_secs=seconds, **more)
         limits = ClientConfig(
             connect_timeout=seconds,
             read_timeout=seconds,
@@ -94,10 +107,15 @@ class S3Calls:
             s3={"payload_signing_enabled": False, "addressing_style": "path" if endpoint else "auto"},
             ignore_configured_endpoint_urls=True,  # Only the broker's own settings say where data goes.
         )
-        client = open_session(login).client(
+        client = open_session(self._login).client(
             "s3", region_name=region, endpoint_url=endpoint, verify=settings["ca_path"], config=limits
         )
         client.meta.events.register("before-sign.s3.DeleteObjects", _add_md5)
+        if region is not None:
+            for write in ("PutObject", "DeleteObjects"):
+                client.meta.events.register(
+                    f"before-send.s3.{write}", partial(_stay_in, client.meta.region_name)
+                )
         return client
 
     def put(self, client: Any, body: bytes, key: str, conditions: dict[str, str]) -> tuple[str, bytes]:
@@ -105,9 +123,27 @@ class S3Calls:
             with contextlib.suppress(OSError):  # A system call filter may forbid it.
                 os.nice(_UPLOAD_NICENESS)
         # Without a type, SeaweedFS compresses an object, and then inflates megabytes for each range.
-        headers = {"ContentMD5": _md5(body), "ContentType": "application/x-rivven", **conditions}
-        done = client.put_object(Bucket=self._bucket, Key=key, Body=body, **headers)
+        headers = {"ContentMD5": _md5(body), "ContentType": "application/x-rivven"}
+        write = partial(client.put_object, Bucket=self._bucket, Key=key, Body=body, **headers)
+        if (etag := conditions.get("IfMatch")) is None:
+            return write(**conditions)["ETag"], b""
+        bare, forms = self._bare_etags, {False: etag, True: etag.strip('"')}
+        try:
+            return write(IfMatch=forms[bare])["ETag"], b""
+        except ClientError as error:
+            # Ceph and DigitalOcean Spaces refuse a matching ETag in quotes. The other form is tried only
+            # after such a refusal, because a server that cannot parse it might write unconditionally.
+            if _status(error) != 412 or self._etag_of(client, key).strip('"') != forms[True]:
+                raise
+        done = write(IfMatch=forms[not bare])
+        self._bare_etags = not bare
         return done["ETag"], b""
+
+    def _etag_of(self, client: Any, key: str) -> str:
+        """Unlike HEAD, a GET has an error code when it fails."""
+        got = client.get_object(Bucket=self._bucket, Key=key)
+        got["Body"].close()
+        return str(got["ETag"])
 
     def get(self, client: Any, _: bytes, key: str, start: int, length: int | None) -> tuple[str, bytes]:
         end = None if length is None else start + length
@@ -117,7 +153,7 @@ class S3Calls:
                 Bucket=self._bucket, Key=key, **(span if start or end is not None else {})
             )
         except ClientError as error:
-            if error.response["ResponseMetadata"]["HTTPStatusCode"] != 416:
+            if _status(error) != 416:
                 raise
             return "", b""
         data = got["Body"].read()
@@ -153,10 +189,22 @@ def _add_md5(request: Any, **_: Any) -> None:
         request.headers["Content-MD5"] = _md5(request.body)
 
 
+def _stay_in(region: str, request: Any, **_: Any) -> None:
+    """boto3 follows a redirect and remembers it. The signature shows for which region a request is."""
+    scope = re.search(r"/\d{8}/([^/]+)/\w+/aws4_request", str(request.headers.get("Authorization")))
+    declared = "us-east-1" if region == "aws-global" else region
+    if scope is not None and (signed := scope[1]).lower() != declared.lower():
+        raise _Redirected(signed[:64])
+
+
+def _status(error: ClientError) -> int:
+    return int(error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 500))
+
+
 def _refusal(error: ClientError, *, conditional: bool) -> list[str]:
     """The class of the error, and its text. The server's own message may quote the credentials."""
     code = error.response.get("Error", {}).get("Code", "")[:60]
-    status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 500)
+    status = _status(error)
     if code in _ELSEWHERE or status == 301:
         kind = "NoBucket"
     elif code in ("NoSuchKey", "InvalidObjectState"):  # A lifecycle rule has archived the second.
