@@ -31,7 +31,7 @@ def save_certificate(
         f"it waits for node {node}: see `rivven keys certificates`" for node in facts.get("waiting_for", ())
     ]
     lines += [f"it does not cover the former replica of node {node}" for node in facts.get("not_covered", ())]
-    done(output, "\n".join(lines), facts)
+    done(output, lines, facts)
 
 
 def write_certificate(file: Path, content: dict[str, Any]) -> None:

@@ -163,10 +163,10 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
         return
     made = session.patient_admin(LONG_SECONDS).post(path("keys", "rotate"), {"key": name})
     was = f"was {made['previous_key_id']}" if made["previous_key_id"] else "the first of its name"
-    message = f"new key {made['key_id']} ({was}). {made['effect']}"
+    lines = [f"new key {made['key_id']} ({was}). {made['effect']}"]
     if made["older_topic_keys"]:
-        message += f"\n{made['older_topic_keys']} topic keys wait for `rivven keys rewrap`."
-    done(output, message, made)
+        lines.append(f"{made['older_topic_keys']} topic keys wait for `rivven keys rewrap`.")
+    done(output, lines, made)
 
 
 @keys.command("rewrap")
@@ -177,12 +177,12 @@ def rewrap(session: CliSession, output: str) -> None:
     from rivven_client.admin import path
 
     made = session.patient_admin(LONG_SECONDS).post(path("keys", "rewrap"))
-    message = f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"
+    lines = [f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"]
     if made["retirable"]:
-        message += f"\nnot needed here any more: {', '.join(made['retirable'])}"
+        lines.append(f"not needed here any more: {', '.join(made['retirable'])}")
     if made["warning"]:
-        message += f"\n{made['warning']}"
-    done(output, message, made)
+        lines.append(made["warning"])
+    done(output, lines, made)
 
 
 @keys.command("reencrypt")

@@ -54,10 +54,10 @@ def show_next(output: str, facts: Mapping[str, Any]) -> None:
     click.echo(json_text(dict(facts)) if output == "json" else "---\n" + yaml_text(dict(facts)).rstrip("\n"))
 
 
-def done(output: str, message: str, facts: Mapping[str, Any]) -> None:
-    """Confirm a change: a sentence, or the facts as an object."""
+def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
+    """Confirm a change: a sentence or a list of lines, or the facts as an object."""
     if output == "table":
-        click.echo(visible(message))
+        click.echo("\n".join(map(visible, [message] if isinstance(message, str) else message)))
     else:
         _print_data(output, dict(facts))
 

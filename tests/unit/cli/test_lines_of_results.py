@@ -1,0 +1,29 @@
+"""Results of several lines are printed as lines, and a line feed in a name stays escaped."""
+
+from inspect import unwrap
+from types import SimpleNamespace
+
+from rivven_cli import keys
+from rivven_cli.certificates import save_certificate
+
+
+def answering(**answer):
+    return SimpleNamespace(patient_admin=lambda _seconds: SimpleNamespace(post=lambda *_: answer))
+
+
+def test_rotate_and_rewrap(capsys):
+    session = answering(key_id="k\n2", previous_key_id="k1", effect="Now.", older_topic_keys=3)
+    unwrap(keys.rotate.callback)(session, name="", signing=None, secret=None, output="table")
+    assert capsys.readouterr().out.splitlines() == [
+        "new key k\\n2 (was k1). Now.",
+        "3 topic keys wait for `rivven keys rewrap`.",
+    ]
+    session = answering(rewrapped=3, unchanged=0, retirable=["k1"], warning="Keep it.")
+    unwrap(keys.rewrap.callback)(session, "table")
+    assert capsys.readouterr().out.splitlines()[1:] == ["not needed here any more: k1", "Keep it."]
+
+
+def test_a_certificate_that_waits(capsys, tmp_path):
+    certificate = {"state": "pending", "pending_until": None, "certificate_id": "c", "waiting_for": [2, 3]}
+    save_certificate("table", certificate, tmp_path / "erasure.json", "shredded", {})
+    assert len(capsys.readouterr().out.splitlines()) == 3
