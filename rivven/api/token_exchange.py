@@ -5,11 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from string import punctuation
+from urllib.parse import quote
 
 from rivven.api.realms import LiveRealms, Realm
 from rivven.cluster.metadata.realms import DEFAULT_NAMESPACE
 from rivven.core.actions import (
+    CLUSTER,
     EVERY_NAMESPACE,
+    POLICY_ACTIONS,
     RBAC_ACTIONS,
     UNMASK,
     Grant,
@@ -18,12 +22,13 @@ from rivven.core.actions import (
     grants_of,
     parse_object,
     permits_within,
+    policies_of,
 )
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
 from rivven.rights.narrowing import Rights, common, held, manages, rights_of, rights_of_scope, scope_of
-from rivven.rights.rbac import SCOPE_ENTRIES_MAX
-from rivven.types import ResourceType
+from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
+from rivven.types import WILDCARD, ResourceType
 
 NAMESPACES_COMPARED_MAX = 32
 """Namespaces with rules of their own in which the rights for a token of a whole tenant are looked up."""
@@ -42,6 +47,8 @@ _MANAGING = ("tenant.manage", "ns.manage")
 _CLUSTER = ResourceType.CLUSTER
 _OF_TENANT = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
 _EVERYTHING = ("*", *RBAC_ACTIONS)
+_IN_OAUTH_SCOPE = punctuation.replace('"', "").replace("\\", "")
+"""What RFC 6749 3.3 allows in a word of a scope, besides letters and digits."""
 
 
 def wishes_of(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
@@ -90,6 +97,51 @@ def narrowed(
         if len(scope) <= SCOPE_ENTRIES_MAX and len(json.dumps(scope)) <= SCOPE_CHARACTERS_MAX:
             return realm, scope
     raise WordError("The token would name too many permissions: ask for fewer resources.")
+
+
+def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], requested: Sequence[str]) -> str:
+    """The `scope` of the answer (RFC 8693 2.2.1): the `requested` words if the token has all that they ask
+    for, because some clients fail at any other text, and otherwise the token's actions with their objects."""
+    permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
+    granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
+    if not requested or not all(_fulfils(granted, realm, wish) for wish in wishes):
+        requested = sorted({word for permit in permits for word in _oauth_words(realm, permit)})
+    return " ".join(quote(word, _IN_OAUTH_SCOPE) for word in requested)
+
+
+def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
+    """A wish without an action asks for whatever the caller holds on its object."""
+    name, asked = _within(realm, [wish])
+    wanted = _wanted(asked, tenant_of(realm))
+    if "/" in realm:
+        wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
+    if name != realm or (wish[0] in _MANAGING and not wanted):
+        return False
+    return bool(common(wanted, granted)) if wish[0] is None else _covers(granted, wanted)
+
+
+def _covers(granted: Rights, wanted: Rights) -> bool:
+    both = common(wanted, granted)
+    return all(both.get(pattern, 0) == field for pattern, field in wanted.items())
+
+
+def _oauth_words(realm: str, permit: Permit) -> list[str]:
+    """An entry of a token's scope as pairs of an action and an object, such as a request has."""
+    granted, pairs = rights_of(grants_of(permit), implied=True), list[tuple[str, str]]()
+    for word in {word for word, _ in POLICY_ACTIONS.values()} - {WILDCARD}:
+        [pair] = policies_of(realm, part := Permit(permit.resource, (word,)))
+        fits = pair[0] in POLICY_ACTIONS and pair[1].partition(":")[0] in POLICY_ACTIONS[pair[0]][1]
+        if fits and _covers(granted, rights_of(grants_of(part), implied=False)):
+            pairs.append(pair)
+    if permit.resource == CLUSTER and WILDCARD in permit.actions:
+        pairs += policies_of(realm, Permit(WILDCARD, (WILDCARD,)))
+    elif not pairs:  # The grammar has no action for this right, such as Describe alone.
+        pairs = policies_of(realm, permit)
+    # In a whole tenant, the grammar writes "every stream" as an action on every namespace.
+    return [
+        f"{action}:namespace:{realm}/*" if each == f"stream:{realm}/*/*" else f"{action}:{each}"
+        for action, each in pairs
+    ]
 
 
 def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:

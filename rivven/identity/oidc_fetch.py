@@ -120,6 +120,7 @@ async def redeem(source: KeySource, provider: Provider, sso: SsoConfig, code: st
         if provider.secret_in_form:
             form["client_secret"] = secret
         else:
+            del form["client_id"]  # Okta takes it for a second credential, and refuses the request.
             pair = f"{quote_plus(sso.client_id)}:{quote_plus(secret)}"
             headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
     async with _session(source, url, FETCH_SECONDS_MAX) as client:

@@ -50,7 +50,9 @@ class CodeProvider(ScriptedIssuer):
 
     def exchange(self, form, authorization):
         form = {name: value for name, (value,) in form.items()}
-        client = form["client_id"], form.get("client_secret")
+        client = form.get("client_id"), form.get("client_secret")
+        if authorization and any(client):  # as Okta does
+            return 400, {"error": "invalid_request"}
         if authorization:
             client = tuple(
                 map(unquote_plus, b64decode(authorization.removeprefix("Basic ")).decode().split(":"))

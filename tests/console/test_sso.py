@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from urllib.parse import quote_plus
+from urllib.parse import parse_qs, quote_plus, urlsplit
 
 import pytest
 import yaml
@@ -84,12 +84,16 @@ def finish(broker, returned):
     return web_of(broker).as_nobody().post("/console/sso/session", returned)
 
 
-def asker(broker, login):
+def session_of(broker, login):
     headers = {
         "Cookie": login.headers["set-cookie"].partition(";")[0],
         "X-CSRF-Token": login.json["csrf_token"],
     }
-    return lambda: replace(web_of(broker).as_nobody(), headers=headers).get("/console/api/me")
+    return replace(web_of(broker).as_nobody(), headers=headers)
+
+
+def asker(broker, login):
+    return lambda: session_of(broker, login).get("/console/api/me")
 
 
 def refused(broker, returned, reason):
@@ -133,6 +137,16 @@ def test_the_session_is_that_of_a_token_login(broker, provider):
 def test_a_wrong_id_token_is_refused(broker, provider, claims, reason):
     provider.claims = claims
     assert "its log says why" in refused(broker, begin(broker, provider), reason)
+
+
+@pytest.mark.parametrize("audiences", [[CLIENT], [CLIENT, "rivven"]])
+def test_the_logout_link_has_the_id_token_unless_that_is_a_bearer_token(broker, provider, audiences):
+    provider.claims = {"aud": audiences, "azp": CLIENT}
+    login = finish(broker, begin(broker, provider))
+    link = session_of(broker, login).ask("DELETE", "/console/session", {}).json["logout_url"]
+    hint = {} if "rivven" in audiences else {"id_token_hint": [provider.given[-1]]}
+    assert parse_qs(urlsplit(link).query) == {"p": ["1"], "client_id": [CLIENT], **hint}
+    assert link == login.json["logout_url"] and asker(broker, login)().status == 401
 
 
 def test_another_trusted_issuer_cannot_answer_for_the_provider(world, broker, provider):
@@ -203,11 +217,11 @@ def test_in_a_browser(broker, provider, tmp_path):
         assert console.run("location.href") == f"{broker.console_url}#/quotas?text=x"
         kept = console.run("JSON.stringify([localStorage, sessionStorage, document.body.innerText])")
         assert not [secret for secret in (*provider.given, "ticket") if secret in kept]
+        console.open(f"{broker.console_url}?reloaded")
         console.click("Log out")
         console.sees("End that session too")
-        assert console.run("document.querySelector('.notice a').href").startswith(
-            f"{provider.url}/end_session"
-        )
+        link = console.run("document.querySelector('.notice a').href")
+        assert link.startswith(f"{provider.url}/end_session") and link.endswith(provider.given[-1])
         assert not console.errors
 
 

@@ -190,6 +190,36 @@ def test_the_token_verifies_with_the_key_set_and_has_the_common_rights(w):
     assert token not in trail.log_of(w.broker).read_text() + w.broker.logged()
 
 
+PUBLISHING, READING = "stream.publish:stream:acme/prod/orders*", "stream.subscribe:stream:acme/prod/news"
+
+
+@pytest.mark.parametrize(
+    ("groups", "asked", "told"),
+    [
+        ([], f"stream.publish {PROD}", PUBLISHING),
+        ([], f"stream.publish stream.subscribe stream.manage {PROD}", f"{PUBLISHING} {READING}"),
+        ([], f"{READING} stream.publish:stream:acme/prod/news", READING),
+        ([], f"{READING} stream.subscribe:stream:zeta/prod/news", READING),
+        ([], f"{READING} ns.manage:{PROD}", READING),
+        ([], "stream.publish stream:acme/prod/orders-eu", None),
+        ([], PROD, None),
+        (["ops"], f"ns.manage {PROD}", None),
+        (["ops"], "stream.publish tenant.manage", None),
+    ],
+)
+def test_the_answer_says_what_remains_of_the_scope(w, groups, asked, told):
+    assertion = w.issuer.token("bob", groups=groups)
+    answer = form(w.broker, grant_type=GRANT + "jwt-bearer", assertion=assertion, scope=asked).json()
+    assert answer["scope"] == (told or asked)
+
+
+def test_an_answer_to_no_scope_lists_the_rights(w):
+    assert (
+        "tenant.manage:tenant:acme"
+        in exchange(w.broker, w.issuer.token("bob", groups=["ops"])).json()["scope"]
+    )
+
+
 def test_it_ends_with_its_origin(w):
     ends = int(time.time()) + 200
     assert part(exchanged(w.broker, w.issuer.token("bob", exp=ends)))["exp"] == ends

@@ -48,6 +48,7 @@ class AccessToken(BaseModel):
     access_token: str
     token_type: Literal["Bearer"] = "Bearer"  # noqa: S105 - a name
     expires_in: int = Field(description="Seconds.")
+    scope: str = Field(description="The requested words if all were granted, or else what the token has.")
     issued_token_type: str = ACCESS_TOKEN
 
 
@@ -84,8 +85,9 @@ class ExchangeRoutes:
         from rivven.api.token_exchange import wishes_of
 
         body = call.body or ExchangeRequest()
+        actions, objects = body.requested or (), body.resources or ()
         try:
-            made = await self._issue(call, wishes_of(body.requested or (), body.resources or ()))
+            made = await self._issue(call, wishes_of(actions, objects), [*actions, *objects])
         except WordError as error:
             raise Problem(422, str(error)) from None
         return ExchangedToken(**dict(made), felix_token=made.access_token)
@@ -94,13 +96,17 @@ class ExchangeRoutes:
         from rivven.api.token_exchange import wishes_of_scope
 
         try:
-            return await self._issue(call, wishes_of_scope(call.body.scope, call.body.resources))
+            return await self._issue(
+                call, wishes_of_scope(call.body.scope, call.body.resources), call.body.scope
+            )
         except WordError as error:
             raise OAuthProblem(400, "invalid_scope", str(error)) from None
 
-    async def _issue(self, call: AdminRequest, wishes: Sequence[Wish]) -> AccessToken:
+    async def _issue(
+        self, call: AdminRequest, wishes: Sequence[Wish], requested: Sequence[str]
+    ) -> AccessToken:
         """Raises WordError, and problems that suit both routes."""
-        from rivven.api.token_exchange import narrowed
+        from rivven.api.token_exchange import narrowed, oauth_scope
 
         identity, tenant = call.identity, call.realm
         assert tenant is not None
@@ -126,7 +132,8 @@ class ExchangeRoutes:
             )
         call.made = f"exchanged-token:{token_id}"
         call.outcome = {"realm": realm.name, "perms": list(scope), "expires_at_ms": ends_s * 1000}
-        return AccessToken(access_token=text, expires_in=ends_s - now_ms // 1000)
+        granted = oauth_scope(realm.name, scope, wishes, requested)
+        return AccessToken(access_token=text, expires_in=ends_s - now_ms // 1000, scope=granted)
 
     async def key_set(self, call: AdminRequest) -> PublicKeySet:
         keys = (await self._signing()).keys(call.path["tenant"])

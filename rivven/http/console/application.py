@@ -111,8 +111,10 @@ class Console:
         return await serve(request)
 
     async def _log_out(self, request: Request) -> Response:
-        self._login_of(request).session.end("logged out")
-        return self._with_cookie(request, Response(status_code=204), "")
+        login = self._login_of(request)
+        login.session.end("logged out")
+        answer = JSONResponse({"logout_url": login.logout_url}) if login.logout_url else Response(None, 204)
+        return self._with_cookie(request, answer, "")
 
     async def _log_in(self, request: Request) -> Response:
         peer, authorization = peer_in(request.scope), request.headers.getlist("authorization")
@@ -141,7 +143,7 @@ class Console:
         except (MsgspecError, UnicodeDecodeError):
             raise Problem(422, "the provider's answer lacks its code or its state") from None
         identity, logout_url = await sso.finish(returned, peer)
-        cookie, token = self._logins.begin(identity, BEARER, peer)
+        cookie, token = self._logins.begin(identity, BEARER, peer, logout_url)
         answer = JSONResponse({"csrf_token": token, "logout_url": logout_url}, 201)
         return self._with_cookie(request, answer, cookie)
 

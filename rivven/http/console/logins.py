@@ -43,6 +43,8 @@ class BrowserLogin:
     csrf_token: str = field(repr=False)
     ends_at: float
     idle_at: float
+    logout_url: str | None = field(repr=False)
+    """Ends a single sign-on at its provider. It holds the ID token, so the browser does not store it."""
     timer: asyncio.TimerHandle | None = None
 
 
@@ -55,7 +57,9 @@ class Logins:
         self._entropy = entropy
         self._logins: dict[bytes, BrowserLogin] = {}
 
-    def begin(self, identity: Authenticated, mechanism: str, peer: HttpPeer) -> tuple[str, str]:
+    def begin(
+        self, identity: Authenticated, mechanism: str, peer: HttpPeer, logout_url: str | None = None
+    ) -> tuple[str, str]:
         """Return the cookie and the CSRF token of a new session. Raises the 503 problem."""
         own = [login for login in self._logins.values() if login.identity.principal == identity.principal]
         if len(own) >= LOGINS_PER_PRINCIPAL_MAX:
@@ -76,7 +80,7 @@ class Logins:
         assert subject is not None
         cookie, token = self._entropy(32).hex(), self._entropy(32).hex()
         ends_at = now + (end_ms - now_ms) / 1000
-        login = BrowserLogin(session, identity, subject, peer, token, ends_at, now + IDLE_SECONDS)
+        login = BrowserLogin(session, identity, subject, peer, token, ends_at, now + IDLE_SECONDS, logout_url)
         self._logins[_hashed(cookie)] = login
         session.closer = partial(self._forget, _hashed(cookie))
         self._watch(login)

@@ -96,13 +96,14 @@ class SingleSignOn:
 
     async def finish(self, returned: Returned, peer: HttpPeer) -> tuple[Authenticated, str | None]:
         """Who has logged in, and where they can log out at the provider."""
+        token = ""
         with self._place(peer):
             provider = await self._provider()
             step: Step
             told = self._spend(returned, provider)
             if told is None:
                 try:
-                    step = await self._identity(returned, provider, peer)
+                    step, token = await self._identity(returned, provider, peer)
                 except CodeRefused as refusal:
                     told = f"the provider has refused the login: {refusal}"
         if told is not None:
@@ -116,7 +117,15 @@ class SingleSignOn:
                 ) from None
             raise
         logout = provider.end_session_endpoint
-        return identity, logout and _with_query(logout, client_id=self.config.client_id)
+        return identity, logout and _with_query(logout, **self._logout_query(token, peer))
+
+    def _logout_query(self, token: str, peer: HttpPeer) -> dict[str, str]:
+        """Okta demands the ID token. One that also logs in as a bearer token must not stay in a link."""
+        as_bearer = self._oidc.verifier.verify(
+            token, peer.host, self._clock.now_ms(), lambda verdict: verdict
+        )
+        hint = {"id_token_hint": token} if isinstance(as_bearer, Rejected) else {}
+        return {"client_id": self.config.client_id, **hint}
 
     def _spend(self, returned: Returned, provider: Provider) -> str | None:
         """Use the ticket up, or say why it does not count."""
@@ -135,7 +144,8 @@ class SingleSignOn:
             return "the answer is not from the configured provider"
         return None
 
-    async def _identity(self, returned: Returned, provider: Provider, peer: HttpPeer) -> Step:
+    async def _identity(self, returned: Returned, provider: Provider, peer: HttpPeer) -> tuple[Step, str]:
+        """The verdict, and the ID token."""
         config, verifier = self.config, _derived("verifier", returned.ticket)
         try:
             token = await redeem(self._source(), provider, config, returned.code, verifier)
@@ -146,10 +156,10 @@ class SingleSignOn:
         except MalformedJwt as error:
             problem = str(error)
         if problem is not None:
-            return Rejected(f"single sign-on: {problem}")
+            return Rejected(f"single sign-on: {problem}"), ""
         now_ms = self._clock.now_ms()
         step = self._oidc.verifier.verify(token, peer.host, now_ms, lambda verdict: verdict, config.client_id)
-        return await step.outcome() if isinstance(step, Deferred) else step
+        return (await step.outcome() if isinstance(step, Deferred) else step), token
 
     def _source(self) -> KeySource:
         if (source := self._oidc.sources.get(self.config.issuer)) is None:

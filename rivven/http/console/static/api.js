@@ -73,7 +73,13 @@ export async function fromNodes(nodes, route, query) {
 
 export const hasSession = () => localStorage.getItem(TOKEN) !== null;
 
-export const keepSession = (answer) => localStorage.setItem(TOKEN, answer.csrf_token);
+// The address that ends a single sign-on at its provider. It holds the ID token, so it stays in memory.
+export const provider = { logout: null };
+
+export function keepSession(answer) {
+  localStorage.setItem(TOKEN, answer.csrf_token);
+  provider.logout = answer.logout_url;
+}
 
 export async function logIn(authorization) {
   keepSession(await request("POST", "session", undefined, authorization && { Authorization: authorization }));
@@ -81,7 +87,8 @@ export async function logIn(authorization) {
 
 export async function logOut() {
   try {
-    await request("DELETE", "session").catch(nullOn(401));
+    const answer = await request("DELETE", "session").catch(nullOn(401));
+    provider.logout = answer?.logout_url ?? provider.logout;
   } finally {
     localStorage.removeItem(TOKEN);
   }

@@ -1,6 +1,6 @@
 // Single sign-on by redirect. Only this tab of this origin has the ticket that can finish its login.
 
-import { Problem, keepSession, request } from "./api.js";
+import { Problem, keepSession, provider, request } from "./api.js";
 
 const PENDING = "sso-pending";
 const LOGOUT = "sso-logout";
@@ -34,12 +34,16 @@ export async function resume(query, loggedIn) {
   const { ticket, state } = pending;
   const answer = await request("POST", "sso/session", { ticket, state, code: query.get("code"), iss: query.get("iss") });
   keepSession(answer);
-  if (answer.logout_url) localStorage.setItem(LOGOUT, answer.logout_url);
+  if (!answer.logout_url) return;
+  const withoutToken = new URL(answer.logout_url);
+  withoutToken.searchParams.delete("id_token_hint");
+  localStorage.setItem(LOGOUT, withoutToken);
 }
 
 // Where the last single sign-on can be ended at its provider. It is offered once.
 export function takeLogoutAddress() {
-  const address = localStorage.getItem(LOGOUT);
+  const address = provider.logout ?? localStorage.getItem(LOGOUT);
+  provider.logout = null;
   localStorage.removeItem(LOGOUT);
   return address;
 }
