@@ -86,6 +86,12 @@ class Fence:
 
     def start(self, tasks: Tasks) -> None:
         self._store.fence = self
+        if not self._has_level:
+            _log.warning(
+                "remote storage: an old copy or a clone of this cluster could change the bucket until"
+                " `rivven cluster upgrade` has raised the cluster to level %d",
+                FENCE_LEVEL,
+            )
         tasks.spawn(self._poll(), "read the fence")
         tasks.spawn(self._cover_changes(), "advance the fence")
 
