@@ -562,7 +562,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
         L("levels of nesting in a key or value", "rules.walker:NESTING_MAX", NOT_UNDERSTOOD),
         L(
-            "levels of JSON inside texts",
+            "levels of JSON inside a text",
             "rules.walk_json:TEXT_LEVELS_MAX",
             "deeper JSON that has a selected name is withheld or refused",
         ),
@@ -579,9 +579,15 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
         L("a selected `fixed` in an Avro key", "rules.masks:SHUFFLED_BYTES_MAX", NOT_UNDERSTOOD, "bytes"),
         L(
-            "pairs of topic and rule in a node's metrics",
+            "pairs of topic and rule in one metric",
             "telemetry.metrics:RULE_SERIES_MAX",
             "the one that was idle longest is dropped",
+        ),
+        L(
+            "schemas of a subject that are searched for a mask's names",
+            "cluster.metadata.subject_guards:SEARCHED_CHARACTERS_MAX",
+            "under a mask, no version of a larger subject is deleted permanently",
+            "bytes",
         ),
         L("headers of a record under rules", "rules.walk_records:RECORD_HEADERS_MAX", NOT_UNDERSTOOD),
         L(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -29,6 +30,7 @@ from rivven.identity.verification import PasswordVerifications
 from rivven.protocol.scram import ScramMechanism
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.roles import RoleDirectory
 from rivven.testing.canary import leaks
 from rivven.testing.journal import MemoryJournal
 from rivven.types import Operation, Principal
@@ -53,7 +55,13 @@ class World:
             self.users, lambda user: decoys.password(user, ()), clock, os.urandom
         )
         self.services = AuthenticationServices(self.users, decoys, self.passwords)
-        rows = module.routes(self.metadata, self.services, os.urandom, 4096)
+        own = SimpleNamespace(
+            metadata=self.metadata,
+            authentication=self.services,
+            roles=RoleDirectory(),
+            chain=SimpleNamespace(super_users=()),
+        )
+        rows = module.routes(own, os.urandom, 4096)
         self.rows = {(row.method, row.path): row for row in rows}
 
     async def call(self, method: str, path: str, user: str = "", /, **body: Any) -> Any:
@@ -189,6 +197,8 @@ async def test_a_group_that_cannot_be_is_refused_by_the_metadata(world: World) -
 
 
 def test_looking_needs_describe_and_everything_else_alter(world: World) -> None:
+    # The rights of a name span all namespaces of a tenant, so only who may create users lists them.
+    assert world.rows.pop(("GET", f"{ONE}/rights")).permission == Permission(Operation.ALTER)
     rules = {row.method: row.permission for row in world.rows.values()}
     assert rules.pop("GET") == Permission(Operation.DESCRIBE)
     assert set(rules.values()) == {Permission(Operation.ALTER)}
