@@ -19,7 +19,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
-from rivven.groups.share.delivery import Run, size
+from rivven.groups.share.delivery import Run
 from rivven.shards.service import CoordinatorUnavailable
 
 CALL_SECONDS = 6.0
@@ -46,7 +46,8 @@ def _rest(command: Any, reply: Any) -> _Question | None:
         case Acknowledge(member_id, spans, closing) if len(reply) < len(spans):
             return Acknowledge(member_id, spans[len(reply) :], closing)
         case Acquire(member_id, offers, wanted, exact) if len(reply) < len(offers):
-            return Acquire(member_id, offers[len(reply) :], wanted - sum(map(size, reply)), exact)
+            # A second command would not know that a throttled record must have the fetch to itself.
+            return Acquire(member_id, offers[len(reply) :], 0 if any(reply) else wanted, exact)
     return None
 
 
@@ -144,5 +145,6 @@ class Relay:
         async for place in pausing(question.places):
             with suppress(RivvenError):
                 partition = self.led(place)
+                await partition.confirm()
                 ends.append((place, (partition.log_start_offset, partition.high_watermark)))
         return ends

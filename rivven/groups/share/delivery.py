@@ -108,10 +108,22 @@ def next_offset(window: Window, terms: Terms) -> int | None:
     return next((run.first for run in window.runs if available(run)), fresh)
 
 
+def halvings(deliveries: int, terms: Terms) -> int:
+    """How often a fetch is halved for records that were delivered so often. As in Kafka, the throttling
+    begins when half of the allowed deliveries are used."""
+    last = terms.deliveries_max - 1
+    return max(0, deliveries + 1 - max(1, min(last, max(2, (terms.deliveries_max + 1) // 2))))
+
+
 def acquire(
-    window: Window, offer: Offer, terms: Terms, wanted: int, exact: bool
+    window: Window, offer: Offer, terms: Terms, wanted: int, exact: bool, *, alone: bool = True
 ) -> tuple[Window, tuple[Run, ...]]:
-    """Lock about `wanted` of the offered records. Unless `exact`, the last batch is taken whole."""
+    """Lock about `wanted` of the offered records. Unless `exact`, the last batch is taken whole.
+
+    Throttled records share a fetch only with others of the same delivery count, and a last delivery with
+    none, so that one bad record does not use up the deliveries of its neighbours. `alone` is False if the
+    fetch has records of another partition already.
+    """
     runs, end = _surviving(window, offer)
     kept: list[Run] = []
     taken: list[Run] = []
@@ -126,7 +138,18 @@ def acquire(
     inside: list[Run] = []
     for run, read in _cut(runs, [Span(offer.first, offer.end)]):
         (inside if read and available(run) else kept).append(run)
-    kept += [run._replace(first=take(run)) for run, batch in _cut(inside, offer.batches) if batch]
+    again = [run for run, batch in _cut(inside, offer.batches) if batch]
+    count = again[0].deliveries if again else 0
+    if halved := halvings(count, terms):
+        share = min(wanted, size(run for run in again if run.deliveries == count)) >> halved
+        most = 1 if count + 1 >= terms.deliveries_max else max(1, share)
+        wanted, exact = min(wanted, most) if alone else 0, True
+    for run in again:
+        if run.deliveries != count and (halved or halvings(run.deliveries, terms)):
+            wanted = 0
+        kept.append(run._replace(first=take(run)))
+    if halved:
+        wanted = 0
     if continues(offer, end):
         room = max(0, terms.unfinished_max - size(kept) - size(taken))
         for run, batch in _cut([Run(end, offer.end, 0)], offer.batches):

@@ -239,12 +239,12 @@ class ShareGroups:
             runs: tuple[Run, ...] = ()
             # The window of a topic that this node has not heard of would be taken for an obsolete one.
             if not outdated and place[0] in self._image().topics_by_id:
-                window, runs = delivery.acquire(
-                    delivery.current(window, terms), offer, terms, wanted, command.exact
-                )
+                window, alone = delivery.current(window, terms), wanted == command.records_max
+                window, runs = delivery.acquire(window, offer, terms, wanted, command.exact, alone=alone)
                 if window != old:
                     changes[place] = window
-            wanted -= delivery.size(runs)
+            throttled = runs and delivery.halvings(runs[0].deliveries - 1, terms)
+            wanted = 0 if throttled else wanted - delivery.size(runs)
             granted.append(runs)
         return granted
 
