@@ -80,6 +80,7 @@ class CacheIndexes:
         """The offset of a key's record, or -1 if it has none that lives. Raises RivvenError."""
         handle = TopicHandle(self._handles, subject, topic, 0, None)
         loop, partition = asyncio.get_running_loop(), handle.leader(index)
+        await partition.confirm()
         await wait_for_high_watermark(partition, loop.time() + NEW_LEADER_SECONDS)
         if partition not in self._slots:
             self._drop_stale()

@@ -100,6 +100,7 @@ class ConsumerGroupHandlers:
         return _Describe(groups=await describe_each(context, request, one, _Describe.DescribedGroup))
 
     async def _describe(self, context: RequestContext, group_id: str) -> _Describe.DescribedGroup:
+        await self._coordinator.confirm(self._coordinator.shard_of(group_id))
         group = self._coordinator.consumer_group(group_id)
         if group is None or group.kind != "consumer":
             raise RivvenError("there is no such group of type consumer", ErrorCode.GROUP_ID_NOT_FOUND)

@@ -209,16 +209,16 @@ class GroupOffsetHandlers:
         self, context: RequestContext, request: m.OffsetFetchRequest
     ) -> m.OffsetFetchResponse:
         """A null list means every topic that the caller may describe. v8+ can name several groups."""
-        version = context.api_version
+        version, since = context.api_version, self._coordinator.moment()
         if version < 8:
-            table, code = self._table(context, request, request.require_stable)
+            table, code = await self._table(context, request, request.require_stable, since)
             if code is not ErrorCode.NONE:
                 return _refused(request.topics, version, code)
             topics = await self._fetch(context, table, request.topics, _Fetched, _FetchedTopic)
             return m.OffsetFetchResponse(topics=topics)
         response = m.OffsetFetchResponse()
         for group in request.groups:
-            table, code = self._table(context, group, request.require_stable)
+            table, code = await self._table(context, group, request.require_stable, since)
             as_member = code is ErrorCode.NONE and (group.member_id or group.member_epoch >= 0)
             if as_member and (consumers := self._coordinator.consumer_group(group.group_id)):
                 code = consumers.check_fetch(group.member_id or "", group.member_epoch)
@@ -232,15 +232,18 @@ class GroupOffsetHandlers:
                 await this_turn().next()
         return response
 
-    def _table(
+    async def _table(
         self,
         context: RequestContext,
         group: m.OffsetFetchRequest | m.OffsetFetchRequest.OffsetFetchRequestGroup,
         stable: bool,
+        since: float,
     ) -> tuple[OffsetTable, ErrorCode]:
+        """An old offset makes a group read records twice, so this does not rely on the lease."""
         if code := context.names.refusal(_DESCRIBE_GROUP, group):
             return {}, code
         try:
+            await self._coordinator.confirm(self._coordinator.shard_of(group.group_id), since)
             return self._coordinator.committed_offsets(group.group_id, stable=stable), ErrorCode.NONE
         except RivvenError as error:
             return {}, error.code

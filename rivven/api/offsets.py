@@ -102,6 +102,7 @@ class OffsetHandlers:
                     seen.add(asked.partition_index)
                     partition = self._handles.get(context, topic.name).leader(asked.partition_index)
                     check_leader_epoch(partition, asked.current_leader_epoch)
+                    await partition.confirm()
                     if asked.timestamp not in (EARLIEST, EARLIEST_LOCAL):
                         await wait_for_high_watermark(partition, deadline)
                     bound = partition.last_stable_offset if committed_only else partition.high_watermark
@@ -139,6 +140,7 @@ class OffsetHandlers:
                 try:
                     partition = self._handles.get(context, topic.topic).leader(asked.partition)
                     check_leader_epoch(partition, asked.current_leader_epoch)
+                    await partition.confirm()
                     epoch, end = partition.log.epoch_end_offset(asked.leader_epoch)
                     if epoch == partition.leader_epoch:
                         # A consumer may be ahead of a new leader's high watermark, and has lost nothing.

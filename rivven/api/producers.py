@@ -119,7 +119,7 @@ class ProducerHandlers:
                 entry = _Partition(partition_index=index)
                 partitions.append(entry)
                 try:
-                    entry.active_producers = self._producers(topic.name, index)
+                    entry.active_producers = await self._producers(topic.name, index)
                 except RivvenError as error:
                     entry.error_code, entry.error_message = error.code, error.message
                 if turn.over():
@@ -127,8 +127,10 @@ class ProducerHandlers:
             response.topics.append(_Topic(name=topic.name, partitions=partitions))
         return response
 
-    def _producers(self, topic: str, index: int) -> list[_Producer]:
+    async def _producers(self, topic: str, index: int) -> list[_Producer]:
         partition = self._replicas.readable(topic, index)
+        if partition.leads:  # Whoever asks a follower knows that it may lag.
+            await partition.confirm()
         partition.check_online()
         return [
             _Producer(

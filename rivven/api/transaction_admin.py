@@ -96,6 +96,7 @@ class TransactionAdminHandlers:
             return ErrorCode.POLICY_VIOLATION
         try:
             partition = self._replicas.leader(topic, index)
+            await partition.confirm()
             known = partition.log.usable().producers.get(marker.producer_id)
         except RivvenError as error:
             return error.code

@@ -188,6 +188,11 @@ class Membership(Protocol):
         ...
 
     @property
+    def informed_at(self) -> float:
+        """This node's image has every change that was committed before this monotonic time."""
+        ...
+
+    @property
     def controller(self) -> int:
         """The node that leads the metadata, or -1."""
         ...

@@ -150,6 +150,18 @@ class Partition:
     def check_replicas(self) -> None:
         """Raises NOT_ENOUGH_REPLICAS if acks=all cannot be met now. A partition's only replica is enough."""
 
+    @property
+    def leased(self) -> bool:
+        """Whether the controller cannot have given up on this leader. A single node has no successor."""
+        return True
+
+    async def confirm(self, since: float | None = None) -> None:
+        """Wait until no other node can have led, before a read is answered from this copy.
+
+        The lease will do, unless the proof must be newer than the monotonic time `since`. Such a proof
+        holds even if all clocks have stood still. Raises NOT_LEADER_OR_FOLLOWER.
+        """
+
     def elected(self, node_id: int) -> bool:
         """Whether this replica leads, or `waits_for_head` in order to lead."""
         return True

@@ -2,7 +2,7 @@
 
 It raises only errors that clients of a coordinator know: COORDINATOR_LOAD_IN_PROGRESS (14) while a shard
 loads, COORDINATOR_NOT_AVAILABLE (15) when it cannot be served, and NOT_COORDINATOR (16) when this node does
-not lead its partition.
+not lead its partition. No reply leaves a node that may have been replaced: see `Partition.confirm`.
 """
 
 from __future__ import annotations
@@ -75,6 +75,14 @@ class Shard(Generic[M]):
                 raise CoordinatorUnavailable("the coordinator waits for its followers")
             raise CoordinatorLoading("the coordinator is loading")
         return self.runner
+
+    async def confirm(self, since: float | None = None) -> None:
+        """See `Partition.confirm`. Raises CoordinatorUnavailable."""
+        if isinstance(self.store, Term):
+            try:
+                await self.store.partition.confirm(since)
+            except RivvenError as error:
+                raise CoordinatorUnavailable("another broker may be the coordinator by now") from error
 
 
 class Coordinator(ABC, Generic[M]):
@@ -203,6 +211,20 @@ class Coordinator(ABC, Generic[M]):
         """The index of the partition that keeps this key."""
         return shard_of(key, self._count)
 
+    def moment(self) -> float:
+        """The present time, for `confirm`."""
+        return self._clock.monotonic()
+
+    async def confirm(self, index: int, since: float | None = None) -> None:
+        """Call this before a shard's state is read without a command. Raises 14, 15 or 16."""
+        shard = self._shard(index)
+        shard.check()
+        try:
+            await shard.confirm(since)
+        except CoordinatorUnavailable:
+            self._shard(index)  # This raises if the shard has moved meanwhile.
+            raise
+
     async def submit_to(self, index: int, command: Any) -> Any:
         """The reply of one shard. The command is decided before anything is awaited."""
         if self.admit is not None and (key := self._made_by(command, self._shard(index).check().deciding)):
@@ -244,11 +266,15 @@ class Coordinator(ABC, Generic[M]):
         try:
             if isinstance(shard.store, Term) and isinstance(command, self.writers):
                 shard.store.partition.check_replicas()  # A refusal by the journal would end all rebalances.
-            return await runner.submit(command)
+            reply = await runner.submit(command)
         except self.refusals:
+            await shard.confirm()  # A refusal from an old state, such as PRODUCER_FENCED, can be fatal.
             raise
         except RivvenError as error:
             if error.code is ErrorCode.KAFKA_STORAGE_ERROR:
                 shard.writes_from = self._clock.monotonic() + WRITE_PAUSE_SECONDS
             # Storage codes mean nothing to a client of a coordinator; 15 makes it retry.
             raise CoordinatorUnavailable("the coordinator is not available") from error
+        if isinstance(shard.store, Term) and not shard.store.partition.leased:
+            await shard.confirm()
+        return reply

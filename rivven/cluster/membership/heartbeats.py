@@ -1,7 +1,8 @@
 """Heartbeats go to all voters, so that a new controller already knows who has been silent for how long.
 
 Their answers give this node a lease: for LEASE_SECONDS after a heartbeat that a majority has answered, no
-leader fences it. All times are monotonic, so a wrong clock changes nothing here.
+leader fences it. The lease is counted from the sending, because an answer may wait in the socket during a
+pause. It ends by the monotonic clock, and also by the wall clock, which runs on while a machine is suspended.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from typing import NamedTuple
 
 from msgspec import Struct, msgpack
 
@@ -63,6 +65,13 @@ class Heard(Struct):
     """The index that it has to reach for the next renewal."""
 
 
+class _Sent(NamedTuple):
+    """When a heartbeat was sent, by both clocks."""
+
+    at: float = -math.inf
+    now_ms: int = 0
+
+
 class Heartbeats:
     """Sends this node's heartbeats and notes those of others."""
 
@@ -78,16 +87,30 @@ class Heartbeats:
         self.heard: dict[int, Heard] = {}
         self.fencing: dict[int, int] = {}
         """The node epoch that this leader is ending, by node."""
-        self.lease_end = -math.inf
+        self._lease = _Sent()
+        self.informed_at = -math.inf
+        """See `Membership.informed_at`."""
         self.highest_counter = 0
         """The highest counter of this member that any voter knows."""
-        self._answered: dict[int, tuple[float, int]] = {}
+        self._answered: dict[int, tuple[_Sent, int]] = {}
         """When the last heartbeat that each node answered was sent, and that node's term."""
-        self._confirmed = (-math.inf, 0)
+        self._confirmed = (_Sent(), 0)
+        self._confirmed_before = -math.inf
+        """When the confirmed heartbeat before the newest was sent, if both were confirmed in one term."""
         self._unheard = 0
         """The confirmations since the last of Raft's messages from the leader that gave them."""
         self._deaf_since: float | None = None
         links.serve(Call.HEARTBEAT, self._received)
+
+    @property
+    def lease_end(self) -> float:
+        return self._lease.at + LEASE_SECONDS
+
+    @property
+    def leased(self) -> bool:
+        at, now_ms = self._lease
+        clock = self._clock
+        return clock.monotonic() < at + LEASE_SECONDS and clock.now_ms() <= now_ms + LEASE_SECONDS * 1000
 
     def send(
         self, epoch: int, counter: int, *, leaving: bool = False, disk_full: bool = False
@@ -100,7 +123,8 @@ class Heartbeats:
         )
         # Somebody must remember the counter of a lone voter too.
         nodes = voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters
-        return [self._tasks.spawn(self._send_to(node, heartbeat, voters), "heartbeat") for node in nodes]
+        sent = _Sent(self._clock.monotonic(), heartbeat.now_ms)
+        return [self._tasks.spawn(self._send_to(to, heartbeat, sent, voters), "heartbeat") for to in nodes]
 
     def _deaf(self) -> bool:
         """Whether connections to this node fail while its own work. No follower can fetch from it then, so it
@@ -112,14 +136,14 @@ class Heartbeats:
         return self._deaf_since is not None
 
     def _note_confirmation(self, leader: int, sent: float) -> None:
-        heard = leader == self._node_id or self._log.stepped_at.get(leader, -math.inf) > self._confirmed[0]
+        stepped_at = self._log.stepped_at.get(leader, -math.inf)
+        heard = leader == self._node_id or stepped_at > self._confirmed[0].at
         self._unheard = 0 if heard else self._unheard + 1
         if self._unheard == DEAF_BEATS:
             _log.error("node %d hears this node, but cannot connect to it: check the firewall", leader)
             self._deaf_since = sent
 
-    async def _send_to(self, node: int, heartbeat: NodeHeartbeat, voters: set[int]) -> None:
-        sent = self._clock.monotonic()
+    async def _send_to(self, node: int, heartbeat: NodeHeartbeat, sent: _Sent, voters: set[int]) -> None:
         if node == self._node_id:
             answer = HeartbeatAnswer(0, self._note(node, heartbeat), self._log.member.term)
         else:
@@ -133,7 +157,9 @@ class Heartbeats:
         self.highest_counter = max(self.highest_counter, answer.counter)
         self._answered[node] = sent, answer.term
         if answer.confirmed:
-            self._note_confirmation(node, sent)
+            self._note_confirmation(node, sent.at)
+            before, term = self._confirmed
+            self._confirmed_before = before.at if term == answer.term and before < sent else -math.inf
             self._confirmed = sent, answer.term
         # A voter in a later term may follow another leader, of which the one that confirmed knows nothing.
         confirmed, term = self._confirmed
@@ -142,7 +168,9 @@ class Heartbeats:
         ]
         if 2 * len(times) > len(voters):
             majority = sorted(times, reverse=True)[len(voters) // 2]
-            self.lease_end = max(self.lease_end, min(confirmed, majority) + LEASE_SECONDS)
+            self._lease = max(self._lease, min(confirmed, majority))
+            # The controller confirms only a node that has applied what it had at the heartbeat before.
+            self.informed_at = max(self.informed_at, min(self._confirmed_before, majority.at))
 
     async def _received(self, peer: Peer, request: memoryview) -> Buffers:
         heartbeat, hello, seen = decoded(request, NodeHeartbeat), hello_of(peer), self._roster.state.seen

@@ -87,7 +87,11 @@ class NodeMembership:
 
     @property
     def leased(self) -> bool:
-        return not self._leaving and self._clock.monotonic() < self._heartbeats.lease_end
+        return not self._leaving and self._heartbeats.leased
+
+    @property
+    def informed_at(self) -> float:
+        return self._heartbeats.informed_at
 
     @property
     def controller(self) -> int:

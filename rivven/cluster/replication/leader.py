@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from itertools import islice
 
+from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Peer
 from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.replication.feeding import READ_BYTES, Feed, SharedReads
@@ -49,6 +51,9 @@ class _Session:
         self.name = fetch.node_epoch, fetch.session
         self.sequence = -1
         self.heard_at = 0.0
+        self.answered_at = self.followed_at = self.wanted_at = -math.inf
+        """Monotonic times: of the last answer, after which the follower still fetched all `feeds`, and after
+        which a read needs to know that."""
         self.positions: dict[bytes, Position] = {}
         """Positions for a leader epoch that this node may not know of yet."""
         self.feeds: dict[bytes, Feed] = {}
@@ -95,6 +100,7 @@ class Leader:
         ask: Callable[[Replica], None],
         lag_seconds: float,
         stranded_seconds: float,
+        clock: Clock,
         tasks: Tasks,
         rates: CopyRates,
     ) -> None:
@@ -102,6 +108,8 @@ class Leader:
         self._ask = ask
         self._lag_seconds = lag_seconds
         self._stranded_seconds = stranded_seconds
+        self._clock = clock
+        self._fetched: asyncio.Future[None] | None = None
         self._tasks = tasks
         self.replicas: dict[bytes, Replica] = {}
         self._sessions: dict[int, _Session] = {}
@@ -149,6 +157,26 @@ class Leader:
             for node in (replica.leadership.followers if replica.leadership else ())
             if self._hears(node) and replica.key in self._sessions[node].feeds
         ]
+
+    def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
+        """Whether all these nodes still followed this leadership after a monotonic time."""
+        return all(
+            (session := self._sessions.get(node)) is not None
+            and session.followed_at > since
+            and (feed := session.feeds.get(replica.key)) is not None
+            and feed.leadership is replica.leadership
+            for node in nodes
+        )
+
+    def ask_followers(self, nodes: Collection[int], since: float) -> asyncio.Future[None]:
+        """Answer the parked fetches of these nodes, so that they fetch again. The future ends at a fetch."""
+        for node in nodes:
+            if (session := self._sessions.get(node)) is not None and session.followed_at <= since:
+                session.wanted_at = max(session.wanted_at, since)
+                session.hurry()
+        if self._fetched is None:
+            self._fetched = asyncio.get_running_loop().create_future()
+        return self._fetched
 
     def _hears(self, node: int) -> bool:
         return node in self._sessions and self._now - self._sessions[node].heard_at < SILENT_SECONDS
@@ -208,7 +236,14 @@ class Leader:
             session = self._sessions[peer.node_id] = _Session(peer.node_id, fetch)
         if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
             raise RivvenError("the leader does not know this session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
-        session.sequence, session.heard_at, session.hurried = fetch.sequence, self._now, not fetch.may_wait
+        session.sequence, session.heard_at = fetch.sequence, self._now
+        if fetch.may_wait:  # The follower has named all partitions that it dropped.
+            # This fetch may have waited in the socket, but it was sent after the last answer.
+            session.followed_at = session.answered_at
+        session.hurried = not fetch.may_wait or session.followed_at <= session.wanted_at
+        if self._fetched is not None:
+            self._fetched.set_result(None)
+            self._fetched = None
         self.note_disk(session.node, full=fetch.disk_full)
         for key in fetch.dropped:
             session.drop(key)
@@ -255,6 +290,7 @@ class Leader:
             del session.stale[feed]
             if feed.valid and feed.stale and feed.hungry and not feed.due:
                 parts.append(feed.news())
+        session.answered_at = self._clock.monotonic()
         return [encode_parts(parts), *buffers]
 
     def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer]) -> None:

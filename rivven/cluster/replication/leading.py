@@ -78,6 +78,10 @@ class Leadership:
         joining = () if self.asked is None else tuple(node for node, _ in self.asked.joining)
         return self.row.synced + joining
 
+    def rivals(self, running: Collection[int]) -> list[int]:
+        """The followers that a clean election could have made the leader. A single copy has none."""
+        return [node for node in self.counted if node in self.followers and node in running]
+
     def accepts(self, node: int, node_epoch: int, position: Position) -> bool:
         """Whether a position is meant for this leadership, and is not from an earlier start of its node."""
         known = self.followers.get(node)

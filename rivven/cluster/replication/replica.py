@@ -34,6 +34,10 @@ class Keeper(Protocol):
         """Whether the controller cannot have given up on this leader."""
         ...
 
+    async def confirm(self, replica: Replica, since: float | None) -> None:
+        """See `Partition.confirm`."""
+        ...
+
     def review(self, replica: Partition) -> None: ...
 
     def progressed(self, replica: Replica) -> None:
@@ -172,6 +176,16 @@ class Replica(Partition):
                 f"{count} of the {floor} replicas that min.insync.replicas asks for are in sync",
                 ErrorCode.NOT_ENOUGH_REPLICAS,
             )
+
+    @property
+    def leased(self) -> bool:
+        return self.leads and self.keeper is not None and self.keeper.holds_lease(self)
+
+    async def confirm(self, since: float | None = None) -> None:
+        if self.keeper is None:
+            raise NotLeaderOrFollower
+        if since is not None or not self.leased:
+            await self.keeper.confirm(self, since)
 
     def follower_end(self, node_id: int) -> int:
         follower = None if self.leadership is None else self.leadership.followers.get(node_id)

@@ -32,7 +32,7 @@ from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import CopyRates
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
-from rivven.errors import RivvenError
+from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 
 MENDING_MAX = 8
@@ -41,6 +41,9 @@ DISK_SECONDS = 0.5
 LEASE_TICK_SECONDS = 0.25
 CUT_OFF_TICKS = 20
 """A node without a lease for this many ticks is cut off. Ticks do not pass while its process stands still."""
+CONFIRM_SECONDS = 10.0
+"""The longest wait of a read for proof that this node leads. It outlasts an election of the controller."""
+CONFIRM_POLL_SECONDS = 0.05
 LINES_SECONDS = 0.5
 """Changes to many partitions within this time are logged as one line."""
 
@@ -64,6 +67,7 @@ class Replication:
         self._replicas = replicas
         self._metadata = metadata
         self._membership = membership
+        self._clock = clock
         self._tasks = tasks
         self._metrics = metrics
         self._reviews = Backlog(self._review_all)
@@ -77,6 +81,7 @@ class Replication:
             self._requests.add,
             lag_ms / 1000,
             stranded_seconds,
+            clock,
             tasks,
             CopyRates(lambda: metadata.image),
         )
@@ -127,6 +132,21 @@ class Replication:
         if (row := replica.row) is not None and row.removing and row.only_copy_moves:
             return False  # The new copy may take over at any moment, and this one is then deleted.
         return replica.node_epoch == self._membership.epoch and self._membership.leased
+
+    async def confirm(self, replica: Replica, since: float | None) -> None:
+        """Either proof will do: the followers give theirs without a quorum, and the controller gives its
+        own while a follower is down."""
+        now, epoch = self._clock.monotonic(), replica.leader_epoch
+        since, deadline = now if since is None else since, now + CONFIRM_SECONDS
+        while replica.leads and (leadership := replica.leadership) and self._clock.monotonic() < deadline:
+            row = self._row_of(replica)  # The image may be ahead of the replica's role.
+            if row is None or row.leader_epoch != epoch:
+                break
+            rivals = leadership.rivals(self.alive if replica.leased else row.replicas)
+            if self._membership.informed_at > since or self._leader.followed(replica, rivals, since):
+                return
+            await asyncio.wait([self._leader.ask_followers(rivals, since)], timeout=CONFIRM_POLL_SECONDS)
+        raise NotLeaderOrFollower
 
     def progressed(self, replica: Replica) -> None:
         if not replica.log.online:

@@ -4,6 +4,8 @@ import asyncio
 import errno
 import itertools
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec import msgpack
 
@@ -107,6 +109,38 @@ async def test_a_deposed_leader_that_wakes_gets_no_lease(world):
     first.process.resume()
     await world.wait(1)
     assert not first.membership.leased
+
+
+@simulated
+async def test_a_suspended_machine_has_no_lease_although_its_monotonic_clock_stood_still(world):
+    _, second, _ = await world.grow(3)
+    second.membership._heartbeats.send(second.membership.epoch, 0)  # Its answers wait in the socket.
+    woken_ms, informed = world.now_ms() + 20_000, world.loop.now
+    second.membership._heartbeats._clock = SimpleNamespace(monotonic=world.monotonic, now_ms=lambda: woken_ms)
+    assert not second.membership.leased
+    sending, second.membership._heartbeats.send = second.membership._heartbeats.send, lambda *_, **__: []
+    await world.wait(0.2)
+    assert not second.membership.leased and second.membership.informed_at < informed
+    second.membership._heartbeats.send = sending
+    await world.until(lambda: second.membership.leased and second.membership.informed_at > informed)
+
+
+@simulated
+async def test_a_node_that_wakes_is_informed_only_once_it_has_the_changes_that_it_missed(world):
+    first, second, _ = await world.grow(3)
+    links = second.process.cluster.links
+    step = links.handlers[Call.STEP]
+    links.serve(Call.STEP, lambda *_: None)
+    second.process.paused = True
+    await world.wait(0.5)
+    await world.create(first)
+    woken = world.loop.now
+    second.process.resume()
+    await world.wait(1)
+    assert second.membership.informed_at < woken
+    links.serve(Call.STEP, step)
+    await world.until(lambda: second.membership.informed_at > woken)
+    assert world.acknowledged <= second.image.topics.keys()
 
 
 @simulated

@@ -103,6 +103,7 @@ class Process:
         self.applied_index = self.epoch = 0
         self.handlers, self.requests, self.power_left = {}, [], None
         self.leased, self.deaf, self.disk_stalls = True, False, False
+        self.informed_at = -1.0
         self.catch_up()
         limits = LogLimits(thread_write_bytes=world.random.choice(world.thread_write_bytes))
         self.directory = LogDirectory.open(
@@ -145,6 +146,8 @@ class Process:
                 self.committed.apply(event)
             for listener in self.on_commit:
                 listener(events)
+        if self.leased and not self.deaf:
+            self.informed_at = self.world.loop.now
 
     async def submit(self, command):
         await self.world.travel()

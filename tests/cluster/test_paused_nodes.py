@@ -1,0 +1,67 @@
+"""A node that wakes from a pause answers nothing from a copy that others have overtaken."""
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from tests.cluster.served import coordinator, write
+from tests.conformance.client import fresh
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+def questions(group, topic):
+    """Each request, with the part of its answer that must be new unless the node refuses."""
+    asked = m.ListOffsetsRequest
+    latest = asked.ListOffsetsTopic(name=topic, partitions=[asked.ListOffsetsPartition(timestamp=-1)])
+
+    def offsets(answer):
+        return answer.error_code or [
+            part.committed_offset for each in answer.topics for part in each.partitions
+        ]
+
+    def end(answer):
+        part = answer.topics[0].partitions[0]
+        return part.error_code or [part.offset]
+
+    return [
+        (ApiKey.OFFSET_FETCH, 7, m.OffsetFetchRequest(group_id=group, topics=None), offsets),
+        (ApiKey.LIST_OFFSETS, 7, asked(replica_id=-1, topics=[latest]), end),
+    ]
+
+
+def test_a_replaced_node_gives_no_old_offset(cluster):
+    group = fresh()
+    old = coordinator(cluster, group)
+    others = [node for node in cluster.running if node != old]
+    topic = cluster.create_topic(replicas=[(old, *others)])
+    write(cluster, topic, b"before")
+
+    def overtaken():
+        with cluster.client(others[0]) as client:
+            leader = client.describe_topic(topic).partitions[0].leader_id
+            found = client.call(ApiKey.FIND_COORDINATOR, 3, m.FindCoordinatorRequest(key=group)).node_id
+        return {leader, found} <= set(others) and (leader, found)
+
+    with ExitStack() as stack:
+        kept = [(stack.enter_context(cluster.client(old)), *each) for each in questions(group, topic)]
+        assert kept[0][0].commit(group, topic, 1) == 0
+        for client, api, version, request, read in kept:
+            assert read(client.call(api, version, request)) == [1]
+        cluster[old].signal(signal.SIGSTOP)
+        try:
+            leader, successor = cluster.until(overtaken, "successors")
+            with cluster.client(leader) as writer, cluster.client(successor) as committer:
+                cluster.until(lambda: writer.list_offset(topic, -1).error_code == 0)
+                writer.produced(topic, b"after")
+                cluster.until(lambda: committer.commit(group, topic, 2) == 0)
+            sent = [client.send(api, version, request) for client, api, version, request, _ in kept]
+        finally:
+            cluster[old].signal(signal.SIGCONT)
+        refusals = E.NOT_COORDINATOR, E.COORDINATOR_NOT_AVAILABLE, E.NOT_LEADER_OR_FOLLOWER
+        for (client, *_, read), pending in zip(kept, sent, strict=True):
+            assert read(client.receive(pending)) in refusals

@@ -1,0 +1,160 @@
+"""A coordinator that was paused gives no old answer, and one that still leads answers without a quorum."""
+
+import asyncio
+import inspect
+import textwrap
+from contextlib import suppress
+from uuid import UUID
+
+import pytest
+
+from rivven.app.groups import GROUP_TOPIC_CONFIGS, open_groups
+from rivven.cluster.links import Call
+from rivven.cluster.metadata.commands import CreateTopic
+from rivven.cluster.metadata.placement import Reassign
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.replication.leader import Leader
+from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.messages import Hurry, decode_request
+from rivven.cluster.replication.replica import Replica
+from rivven.errors import RivvenError
+from rivven.groups.commands import CommitOffsets, DescribeGroup, OffsetToCommit
+from rivven.shards.service import Coordinator
+from tests.seeds import seeds
+from tests.simulation.replication.nodes import World
+
+SEEDS = seeds(8)
+GROUPS = UUID(int=99)
+
+
+class Coordinators(World):
+    async def started(self, node):
+        node.tasks.spawn(self.coordinate(node), "coordinate")
+
+    async def coordinate(self, node):
+        await self.until(lambda: GROUP_TOPIC in node.metadata.image.topics)
+        node.groups = await open_groups(node.metadata, node.replicas, self, node.tasks)
+
+    async def begin(self, replicas=(1, 2, 3)):
+        configs = tuple(GROUP_TOPIC_CONFIGS.items())
+        self.decide(CreateTopic(GROUP_TOPIC, GROUPS, -1, -1, ((0, replicas),), configs, internal=True))
+        await self.topic()
+        await self.until(lambda: all(hasattr(node, "groups") for node in self.up.values()))
+        await self.commit("g", 1)
+        return self.up[1]
+
+    async def commit(self, group, offset):
+        command = CommitOffsets(group, (OffsetToCommit("t", 0, offset, 0, ""),))
+        async with asyncio.timeout(30):
+            while True:
+                await asyncio.sleep(0.05)
+                with suppress(RivvenError):
+                    return await self.up[self.row(0, GROUP_TOPIC).leader].groups.submit(command)
+
+    def pause(self, node):
+        """The node hears nothing, and its followers' fetches wait in its sockets until the event is set."""
+        woken, handle = asyncio.Event(), node.handlers[Call.FETCH]
+
+        async def later(peer, request):
+            await woken.wait()
+            return await handle(peer, request)
+
+        node.deaf = True
+        node.serve(Call.FETCH, lambda peer, body: None if is_hurry(body) else later(peer, body))
+        return woken
+
+
+def is_hurry(body):
+    return isinstance(decode_request(body), Hurry)
+
+
+async def fetched(node):
+    await node.groups.confirm(0, node.groups.moment())
+    return node.groups.committed_offsets("g")["t"][0].offset
+
+
+async def described(node):
+    return 2 if await node.groups.submit(DescribeGroup("new")) else 1
+
+
+async def listed(node):
+    groups = await node.groups.list_groups()
+    return len(groups) or 2  # A node that knows of its successor lists nothing.
+
+
+async def replaced_during_a_pause(world):
+    old = await world.begin()
+    woken = world.pause(old)
+    await asyncio.sleep(world.random.choice((0, 2.5, 2.5)))  # By then, a fetch of each follower waits.
+    if world.random.random() < 0.5:
+        world.fence(1)
+    else:
+        world.decide(Reassign((((GROUPS, 0), (2, 3)),)))
+    await world.commit("g", 2)
+    await world.commit("new", 2)
+    old.leased = world.random.random() < 0.5  # It still has its lease if all its clocks stood still.
+    reads = [old.request(read(old)) for read in ([fetched] if old.leased else [fetched, described, listed])]
+    await asyncio.sleep(0.01)
+    woken.set()
+    await asyncio.sleep(world.random.choice((0.01, 1)))
+    old.deaf = False
+    for answer in await asyncio.gather(*reads, return_exceptions=True):
+        assert answer == 2 or isinstance(answer, RivvenError), "an old answer"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_replaced_coordinator_gives_no_old_answer(seed):
+    Coordinators(seed).run(replaced_during_a_pause)
+
+
+# The function, a piece of its source, and what takes its place.
+RULES = {
+    "a reply needs a lease": (Coordinator._ask, "not shard.store.partition.leased", "False"),
+    "offsets need more than a lease": (Replica.confirm, "since is not None or ", ""),
+    "a fetch counts from the answer before": (
+        Leader.handle,
+        "session.answered_at",
+        "self._clock.monotonic()",
+    ),
+    "the followers confirm": (Leadership.rivals, "node in running", "False"),
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_each_rule_is_needed(rule, monkeypatch):
+    function, piece, instead = RULES[rule]
+    source, made = textwrap.dedent(inspect.getsource(function)), {}
+    assert source.count(piece) == 1
+    exec(source.replace(piece, instead), function.__globals__, made)
+    monkeypatch.setattr(function, "__code__", made[function.__name__].__code__)
+    with pytest.raises(AssertionError, match="an old answer"):
+        for seed in range(20):
+            Coordinators(seed).run(replaced_during_a_pause)
+
+
+@pytest.mark.parametrize("replicas", [(1,), (1, 2, 3)])
+def test_without_a_quorum_a_coordinator_answers_at_once_while_its_followers_fetch(replicas):
+    async def scenario(world):
+        node = await world.begin(replicas)
+        for each in world.up.values():
+            each.leased, each.deaf = False, True
+        for pause in (0, 0.3, 20):
+            await asyncio.sleep(pause)
+            async with asyncio.timeout(0.02):  # The time is virtual.
+                assert (await fetched(node), await described(node), await listed(node)) == (1, 1, 1)
+
+    Coordinators().run(scenario)
+
+
+def test_a_read_waits_for_the_next_controller_if_the_old_one_was_a_follower():
+    async def scenario(world):
+        node = await world.begin()
+        world.kill(2)
+        node.leased = False
+        reads = asyncio.gather(fetched(node), described(node))
+        await asyncio.sleep(3)
+        assert not reads.done()
+        node.leased = True
+        assert await reads == [1, 1]
+
+    Coordinators().run(scenario)
