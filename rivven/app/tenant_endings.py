@@ -126,6 +126,7 @@ class RealmEndings:
         for index in self._shards_left(ending, topic):
             with suppress(RivvenError):  # Another node leads it, or it is not ready. It is tried again.
                 coordinator = s.groups if topic == GROUP_TOPIC else await s.transactions.coordinator()
+                await coordinator.confirm(index, coordinator.moment())  # An old copy may lack some.
                 await coordinator.clear(index, ending.prefixes)
                 cleared.append(index)
         if cleared:

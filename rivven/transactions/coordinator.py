@@ -90,7 +90,6 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
 
         Raises RivvenError, also while markers are still being written.
         """
-        await self.confirm(index, self.moment())
         runner = self._shard(index).check()
         while found := [
             known

@@ -63,5 +63,5 @@ def test_a_replaced_node_gives_no_old_offset(cluster):
         finally:
             cluster[old].signal(signal.SIGCONT)
         refusals = E.NOT_COORDINATOR, E.COORDINATOR_NOT_AVAILABLE, E.NOT_LEADER_OR_FOLLOWER
-        for (client, *_, read), pending in zip(kept, sent, strict=True):
-            assert read(client.receive(pending)) in refusals
+        for (client, api, version, _, read), pending in zip(kept, sent, strict=True):
+            assert read(client.receive(api, version, pending)) in refusals

@@ -19,7 +19,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
-from rivven.groups.share.delivery import Run
+from rivven.groups.share.delivery import Run, size
 from rivven.shards.service import CoordinatorUnavailable
 
 CALL_SECONDS = 6.0
@@ -45,9 +45,9 @@ def _rest(command: Any, reply: Any) -> _Question | None:
             return FindPositions(member_id, places[len(reply) :])
         case Acknowledge(member_id, spans, closing) if len(reply) < len(spans):
             return Acknowledge(member_id, spans[len(reply) :], closing)
-        case Acquire(member_id, offers, wanted, exact) if len(reply) < len(offers):
-            # A second command would not know that a throttled record must have the fetch to itself.
-            return Acquire(member_id, offers[len(reply) :], 0 if any(reply) else wanted, exact)
+        case Acquire(member_id, offers, wanted, exact, alone) if len(reply) < len(offers):
+            taken = sum(map(size, reply))
+            return Acquire(member_id, offers[len(reply) :], wanted - taken, exact, alone and not taken)
     return None
 
 

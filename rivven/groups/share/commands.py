@@ -64,13 +64,15 @@ class FindPositions(Struct, frozen=True, tag=1):
     places: list[Place]
 
 
-class Acquire(Struct, frozen=True, tag=2):
+class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
     """Answered with the locked runs of each offer."""
 
     member_id: str
     offers: list[tuple[Place, Offer]]
     records_max: int
     exact: bool
+    alone: bool = True
+    """False for the rest of a command that has locked records already. That rest never leaves its node."""
 
 
 class Acknowledge(Struct, frozen=True, tag=3):

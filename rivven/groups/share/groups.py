@@ -239,13 +239,17 @@ class ShareGroups:
             runs: tuple[Run, ...] = ()
             # The window of a topic that this node has not heard of would be taken for an obsolete one.
             if not outdated and place[0] in self._image().topics_by_id:
-                window, alone = delivery.current(window, terms), wanted == command.records_max
+                alone = command.alone and wanted == command.records_max
+                window = delivery.current(window, terms)
                 window, runs = delivery.acquire(window, offer, terms, wanted, command.exact, alone=alone)
                 if window != old:
                     changes[place] = window
-            throttled = runs and delivery.halvings(runs[0].deliveries - 1, terms)
-            wanted = 0 if throttled else wanted - delivery.size(runs)
+            wanted -= delivery.size(runs)
             granted.append(runs)
+            if runs and delivery.halvings(
+                runs[0].deliveries - 1, terms
+            ):  # They get the whole fetch.
+                return granted + [()] * (len(command.offers) - len(granted))
         return granted
 
 

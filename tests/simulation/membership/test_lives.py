@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import itertools
-
 from types import SimpleNamespace
 
 import pytest
