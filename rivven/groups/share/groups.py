@@ -246,9 +246,7 @@ class ShareGroups:
                     changes[place] = window
             wanted -= delivery.size(runs)
             granted.append(runs)
-            if runs and delivery.halvings(
-                runs[0].deliveries - 1, terms
-            ):  # They get the whole fetch.
+            if runs and delivery.halvings(runs[0].deliveries - 1, terms):
                 return granted + [()] * (len(command.offers) - len(granted))
         return granted
 
