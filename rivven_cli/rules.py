@@ -36,6 +36,12 @@ FILE_BYTES_MAX = 2 << 20
 """Twice the largest body of the Admin API, which leaves room for comments."""
 
 _WORDS = ("added", "changed", "removed")
+_LACKING = (
+    ("no such page", "no rules on data"),
+    ("not with this method", "no `rules add` and no `rules remove`"),
+    ("body.dry_run: Extra inputs", "no dry run for rules"),
+)
+"""The refusals by which an older node shows what it lacks."""
 
 
 @click.group()
@@ -107,16 +113,13 @@ def _change(
     dry_run: bool,
     yes: bool,
 ) -> None:
-    from rivven_client.data_rules import lacks_member
-
     try:
         if not (dry_run or yes or "*" in lift) and sys.stdin.isatty():
             revision, lift = _ask_before_lifting(send, revision, lift)
         answer = send(revision, lift, dry_run)
     except ClientFailed as failure:
-        if "no such page" not in failure.reason and not lacks_member(failure, "dry_run"):
+        if (lacking := next((what for sign, what in _LACKING if sign in failure.reason), None)) is None:
             raise
-        lacking = "no rules on data" if "no such page" in failure.reason else "no dry run for rules"
         reason = f"the node at {session.admin.url} runs an older version, which has {lacking}"
         raise CommandFailed(
             reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND

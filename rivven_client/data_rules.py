@@ -45,6 +45,8 @@ def _send(
         if dry_run or not lacks_member(failure, "lift"):
             raise
         answer = request(route, body)  # That node protects no mask.
+    if "lifted" not in answer and (names := ", ".join(answer["removed"] + answer["changed"])):
+        answer["warnings"].insert(0, f"the node runs an older version, and may have lifted a mask: {names}")
     return {"dry_run": False, "lifted": [], **answer}
 
 

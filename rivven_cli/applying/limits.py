@@ -24,7 +24,7 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
-from rivven_client.data_rules import replace_rules
+from rivven_client.data_rules import lacks_member, replace_rules
 from rivven_client.failures import ClientFailed
 
 
@@ -138,7 +138,9 @@ class RuleHandler(Handler):
             try:
                 _show_warnings(replace_rules(self.site.api, documents, None, ["*"], True, self._route))
             except ClientFailed as failure:  # A plan needs no right to change anything.
-                warn(f"the masks were not compared with their topics: {failure.reason}")
+                older = lacks_member(failure, "dry_run")
+                reason = "the node runs an older version" if older else failure.reason
+                warn(f"the masks were not compared with their topics: {reason}")
 
     def _after(self, changes: Sequence[PlannedChange]) -> dict[str, Members]:
         rules = self._rules | {change.key.name: change.after for change in changes}

@@ -1,0 +1,15 @@
+"""A node that cannot say which masks a change lifts does not lift them in silence."""
+
+from types import SimpleNamespace
+
+from rivven_client.data_rules import replace_rules
+
+
+def test_an_answer_without_lifted_gets_a_warning_that_names_the_rules():
+    def warnings(**members):
+        answer = {"revision": 2, "added": ["new"], "changed": [], "removed": [], "warnings": [], **members}
+        return replace_rules(SimpleNamespace(put=lambda route, body: answer), [])["warnings"]
+
+    [warning] = warnings(removed=["cards"], changed=["mails"])
+    assert warning.endswith("may have lifted a mask: cards, mails")
+    assert warnings() == warnings(removed=["valid"], lifted=[]) == []
