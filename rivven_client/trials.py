@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failures import ClientFailed, FailureKind, NotAllowed
 from rivven_client.groups import describe_group
 from rivven_client.quorum import changed, current_admin, limits
 from rivven_client.security import allowed_on_cluster
@@ -60,7 +61,17 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
 
 
 def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
-    """How many partitions and, by their offsets, records would go."""
+    """How many partitions and, by their offsets, records would go. It does not look for readers."""
+    found = _deletable(connection, name)
+    with suppress(NotAllowed):  # The right to delete does not include the right to see the settings.
+        if topic_settings(connection, name)[0].get("deletion.protection") == "always":
+            raise ClientFailed(
+                f"{name}: deletion.protection is always: change that first", FailureKind.INVALID
+            )
+    return found
+
+
+def _deletable(connection: Connection, name: str) -> tuple[int, int]:
     from confluent_kafka import TopicCollection
 
     current_admin(connection)
@@ -74,7 +85,7 @@ def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
 
 def trim_topic(connection: Connection, name: str) -> None:
     """Whether records may be deleted, which takes the same right as deleting their topic."""
-    delete_topic(connection, name)
+    _deletable(connection, name)
     if topic_settings(connection, name)[1]["cleanup.policy"] == "compact":
         raise ClientFailed(f"{name}: records of a topic that is only compacted stay", FailureKind.INVALID)
 

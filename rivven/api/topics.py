@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 from uuid import UUID
 
@@ -20,6 +20,7 @@ from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
+from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHILE_READ
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
@@ -51,6 +52,9 @@ CHANGES_AT_ONCE = 100
 
 EntriesOf = Callable[[Topic], list[ConfigEntry]]
 """All settings of a topic, for the answer of CreateTopics v5+."""
+
+RefusalsOfReaders = Callable[[list[Topic]], Awaitable[dict[UUID, RivvenError]]]
+"""See `TopicReaders.refusals`."""
 
 
 def _deny_creation(
@@ -123,10 +127,12 @@ class TopicHandlers:
         entries_of: EntriesOf,
         encryption: EncryptionRule,
         shares: PartitionShares,
+        readers: RefusalsOfReaders,
         limits: TopicLimits = NO_TOPIC_LIMITS,
     ) -> None:
         self._limits = limits
         self._shares = shares
+        self._readers = readers
         self._metadata = metadata
         self._replicas = replicas
         self._encryption = encryption
@@ -299,8 +305,9 @@ class TopicHandlers:
             else:
                 seen.add(found.topic_id)
                 topics.append(found)
-        async for some in turn.slices(topics, CHANGES_AT_ONCE):
-            replies = await self._metadata.submit_all([DeleteTopic(topic.topic_id) for topic in some])
+        async for some in turn.slices(await self._unread(context, topics, response), CHANGES_AT_ONCE):
+            commands = [DeleteTopic(each.topic_id, despite=_overcome(each)) for each in some]
+            replies = await self._metadata.submit_all(commands)
             await turn.after_command()
             for topic, reply in zip(some, replies, strict=True):
                 if isinstance(reply, RivvenError):
@@ -311,6 +318,21 @@ class TopicHandlers:
                 else:
                     response.responses.append(_Deleted(name=topic.name, topic_id=topic.topic_id))
         return response
+
+    async def _unread(
+        self, context: RequestContext, topics: list[Topic], response: m.DeleteTopicsResponse
+    ) -> list[Topic]:
+        """Answer for the topics that their readers protect, and return the others."""
+        if not (guarded := [topic for topic in topics if _overcome(topic) == WHILE_READ]):
+            return topics
+        refusals = await self._readers(guarded)
+        await this_turn().after_command()
+        response.responses += [
+            _not_deleted(topic.name, topic.topic_id, refusals[topic.topic_id], context.api_version)
+            for topic in guarded
+            if topic.topic_id in refusals
+        ]
+        return [topic for topic in topics if topic.topic_id not in refusals]
 
     def _deletable(self, context: RequestContext, item: _Doomed) -> Topic | RivvenError:
         if (item.name is None) == (item.topic_id == NULL_UUID):
@@ -414,6 +436,11 @@ def _mention(name: str | None, topic_id: UUID) -> str | UUID | bytes:
     if name is None:
         return topic_id
     return name if topic_id == NULL_UUID else topic_id.bytes + name.encode(errors="surrogatepass")
+
+
+def _overcome(topic: Topic) -> str:
+    """The protection that a client may overcome. The controller refuses any other, also a newer one."""
+    return WHILE_READ if topic.configs.get(PROTECTION) == WHILE_READ else UNPROTECTED
 
 
 def _twice() -> RivvenError:

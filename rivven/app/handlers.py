@@ -35,7 +35,7 @@ from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topic_partitions import TopicPartitionsHandler
-from rivven.api.topics import TopicHandlers, wait_for_partitions
+from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partitions
 from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
@@ -48,6 +48,7 @@ from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
+from rivven.cluster.links import Call
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
@@ -60,6 +61,7 @@ from rivven.telemetry import Metrics
 if TYPE_CHECKING:
     from rivven.api.bridged.readers import BridgeReaders
     from rivven.api.data_rules.enforcer import Enforcer
+    from rivven.api.topic_readers import TopicReaders
 
 
 def serve_kafka(s: Services) -> None:
@@ -132,7 +134,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
     s.on_stop(Stage.REQUESTS, tasks.cancel_all)
     topology = Topology(metadata.node_id, lambda: metadata.image, membership, replicas)
     in_cluster = None if membership is None else topology
-    shares = PartitionShares(metadata)
+    shares, limits = PartitionShares(metadata), config.tenants.topic_limits
     auto_create = _auto_create(metadata, replicas, s.trail, shares)
     encryption = EncryptionRule(s.storage.key_names)
     configs = ConfigHandlers(
@@ -141,7 +143,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         config.broker_explicit,
         encryption,
         lambda: broker_facts(config, metadata.node_id, s.network.listeners),
-        config.tenants.topic_limits,
+        limits,
         s.admin_url,
     )
     quorum = QuorumHandlers(metadata, membership)
@@ -161,9 +163,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         streams_groups=streams_handler(groups, lambda: s.kafka),
         group_admin=GroupAdminHandlers(groups),
         group_offsets=group_offsets,
-        topics=TopicHandlers(
-            metadata, replicas, configs.entries_of, encryption, shares, config.tenants.topic_limits
-        ),
+        topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption, shares, _readers(s), limits),
         configs=configs,
         acls=AclHandlers(metadata, enabled="acl" in config.authorization.authorizers),
         credentials=CredentialHandlers(metadata, s.authentication.users, config.auth.scram.min_iterations),
@@ -178,6 +178,18 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         quotas=QuotaHandlers(metadata),
         topic_partitions=TopicPartitionsHandler(topology, replicas),
     )
+
+
+def _readers(s: Services) -> RefusalsOfReaders:
+    @cache
+    def readers() -> TopicReaders:
+        from rivven.api.topic_readers import TopicReaders  # Only a protected topic needs this.
+
+        return TopicReaders(s.metadata.node_id, s.groups, s.links)
+
+    if s.links is not None:
+        s.links.serve(Call.READERS, lambda _peer, body: readers().serve(body))
+    return lambda topics: readers().refusals(topics)
 
 
 def _fetch_handler(

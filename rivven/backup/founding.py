@@ -26,6 +26,7 @@ from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import FolderGivenUp
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
 from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted
 
 PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
@@ -64,7 +65,8 @@ def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
     """Delete a topic with all that refers to it. Its folder is not given up, so its objects stay."""
     machine = MetadataMachine(image.broker)
     machine.image, internal = image, image.topics_by_id[topic_id].internal
-    for event in [TopicDeleted(topic_id)] if internal else machine.decide(DeleteTopic(topic_id), 0, 0).events:
+    deletion = DeleteTopic(topic_id, despite=ALWAYS)
+    for event in [TopicDeleted(topic_id)] if internal else machine.decide(deletion, 0, 0).events:
         if not isinstance(event, FolderGivenUp):
             image.apply(event)
 

@@ -42,6 +42,7 @@ class Call(IntEnum):
     CONFIRM = 31
     DISK = 33
     BOUNDS = 36
+    READERS = 37
     BRIDGES = 40
     REMOTE_KEY = 45
 

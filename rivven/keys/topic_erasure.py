@@ -13,6 +13,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
@@ -44,7 +45,7 @@ class TopicErasure:
     async def delete(self, topic_id: UUID) -> None:
         if topic_id in self._metadata.image.topics_by_id:
             try:
-                await self._metadata.submit(DeleteTopic(topic_id))
+                await self._metadata.submit(DeleteTopic(topic_id, despite=ALWAYS))
             except RivvenError as error:
                 if error.code is not ErrorCode.UNKNOWN_TOPIC_ID:
                     raise

@@ -225,6 +225,11 @@ class Coordinator(ABC, Generic[M]):
             self._shard(index)  # This raises if the shard has moved meanwhile.
             raise
 
+    async def current(self, index: int, since: float) -> M:
+        """A shard's machine with its volatile state, for reading, after `confirm`."""
+        await self.confirm(index, since)
+        return self._shard(index).check().deciding
+
     async def submit_to(self, index: int, command: Any) -> Any:
         """The reply of one shard. The command is decided before anything is awaited."""
         if self.admit is not None and (key := self._made_by(command, self._shard(index).check().deciding)):

@@ -37,6 +37,7 @@ from rivven.cluster.metadata.subject_records import ConfigureSubject, DeleteVers
 from rivven.cluster.metadata.subjects import Subjects
 from rivven.cluster.metadata.tokens import RevokeToken, Tokens
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
+from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import BrokerConfigs, Topics
 from rivven.cluster.metadata.users import ScramCredentials
 from rivven.groups.commands import DeleteGroup, LeaveGroup, ShareRequest
@@ -58,7 +59,7 @@ _OWN_TOPICS: Mapping[str, Mapping[str, str]] = {
 def _of_topics(topics: Topics) -> Iterator[Any]:
     for topic in topics.by_name.values():
         if not topic.internal:
-            yield DeleteTopic(topic.topic_id)
+            yield DeleteTopic(topic.topic_id, despite=ALWAYS)
         elif topic.configs != (first := _OWN_TOPICS.get(topic.name, topic.configs)):
             changes = tuple(ConfigChange(name, ConfigOperation.SET, value) for name, value in first.items())
             yield AlterTopicConfigs(topic.name, changes, replace=True)

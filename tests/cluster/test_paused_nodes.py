@@ -1,9 +1,10 @@
-"""A node that wakes from a pause answers nothing from a copy that others have overtaken."""
+"""No answer rests on a copy that others have overtaken, or on a coordinator that cannot be asked."""
 
 import signal
 from contextlib import ExitStack
 
 import pytest
+from confluent_kafka import Consumer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
@@ -65,3 +66,28 @@ def test_a_replaced_node_gives_no_old_offset(cluster):
         refusals = E.NOT_COORDINATOR, E.COORDINATOR_NOT_AVAILABLE, E.NOT_LEADER_OR_FOLLOWER
         for (client, api, version, _, read), pending in zip(kept, sent, strict=True):
             assert read(client.receive(api, version, pending)) in refusals
+
+
+def test_a_deletion_asks_the_coordinators_of_all_nodes_and_fails_without_one(cluster):
+    topic, group = cluster.create_topic(deletion_protection="while_read"), fresh()
+    own = coordinator(cluster, group)
+    via, third = (node for node in cluster.running if node != own)
+    request, assigned = m.DeleteTopicsRequest(topic_names=[topic], timeout_ms=30_000), []
+
+    def refused(reason):
+        with cluster.client(via) as client:
+            [answer] = client.call(ApiKey.DELETE_TOPICS, 5, request, 60).responses
+        assert answer.error_code == E.POLICY_VIOLATION and group not in answer.error_message
+        return reason in answer.error_message
+
+    with Consumer(cluster.connection().librdkafka(group_id=group)) as consumer:
+        consumer.subscribe([topic], on_assign=lambda _, partitions: assigned.extend(partitions))
+        cluster.until(lambda: consumer.poll(0.1) or assigned)
+        cluster.until(lambda: refused("a group reads"))
+    for node in (own, third):
+        cluster[node].kill()
+    assert refused("a coordinator does not say")
+    cluster.start()
+    cluster.wait_whole()
+    with cluster.client(via) as client:
+        cluster.until(lambda: client.delete_topic(topic) in (0, E.UNKNOWN_TOPIC_OR_PARTITION))

@@ -14,6 +14,7 @@ import pytest
 from rivven.errors import ErrorCode
 from tests.conformance.client import Client, fresh
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, found_in
+from tests.conformance.test_deletion_protection import protect
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
@@ -167,6 +168,7 @@ class TestShredding:
         admin.produced(keeper, b"kept")
         topic_key, kek = keys.topic(topic)["topic_key"], keys.current_kek()
         topic_id = str(admin.topic_id(topic))
+        assert protect(admin, topic, "always") == 0  # That must not stop a shredding.
         assert "Add --yes" in keys("shred", "--topic", topic, code=2)
         made = keys.json("shred", "--topic", topic, "--yes", "--certificate", "c.json")
         assert (made["state"], made["pending_until"]) == ("complete", None)

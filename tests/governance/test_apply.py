@@ -14,6 +14,7 @@ import yaml
 from rivven_client.failures import ClientFailed
 from rivven_client.security import Rule
 from tests.conformance.client import Client, fresh
+from tests.conformance.test_deletion_protection import protect
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -104,6 +105,10 @@ def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
         assert f"--allow-delete {kind}" in run(broker, changed.replace(*weaker), code=16)
     refusal = run(broker, "topics: []", "--name", "shop", "--prune", code=16)
     assert "--allow-delete denials --allow-delete masks --allow-delete topics" in refusal
+    with Client(broker.connection()) as client:
+        assert protect(client, "orders", "always") == 0
+        assert "deletion.protection" in run(broker, "topics: []", "--name", "shop", *EVERYTHING, code=16)
+        assert protect(client, "orders", "none") == 0
     assert "7 deleted" in run(broker, "topics: []", "--name", "shop", *EVERYTHING)
     assert "orders" not in topics(admin)
 

@@ -14,6 +14,7 @@ from rivven.protocol.api import ApiKey
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, batch
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, found_in
+from tests.conformance.test_deletion_protection import protect
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import NodeClient, ShippedCluster
 from tests.shipped.on_disk import named
@@ -39,6 +40,7 @@ def filled(tenant, namespace="prod"):
             client.produced(client.create_topic(name), MARKER)
             ids.append(client.topic_id(name))
         assert client.commit("billing", "orders", 1) == client.delete_topic("earlier") == 0
+        assert protect(client, "orders", "always") == 0  # That must not stop an erasure.
     return ids
 
 

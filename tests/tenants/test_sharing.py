@@ -14,6 +14,7 @@ from tests.conformance import sharing, streaming
 from tests.conformance.client import Client, batch, fetch_request, fresh
 from tests.conformance.member import Member, described
 from tests.conformance.sharing import ask
+from tests.conformance.test_deletion_protection import protect
 from tests.conformance.transactional import worst
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
@@ -207,3 +208,13 @@ def test_it_lasts_through_a_restart(w, alias):
     with Client(w.zeta.connection()) as reader:
         until(lambda: reader.fetch(alias, 0).error_code == 0)
         assert reader.values(alias) == [b"one"]
+
+
+@pytest.mark.parametrize("kind", ["consumer", "share"])
+def test_a_group_that_reads_an_import_protects_the_topic(w, topic, alias, kind):
+    assert protect(w.owner, topic, "while_read") == 0
+    member = sharing.Sharer(w.reader, alias) if kind == "share" else Member(w.reader, fresh(), alias)
+    assert kind == "share" or member.join() == 0
+    assert w.owner.delete_topic(topic) == E.POLICY_VIOLATION
+    member.beat(member_epoch=-1)
+    assert w.owner.delete_topic(topic) == 0

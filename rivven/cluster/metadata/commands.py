@@ -45,6 +45,9 @@ class DeleteTopic(Struct, frozen=True):
     """Delete the topic with this id. Reply: the deleted `Topic`."""
 
     topic_id: UUID
+    despite: str = "none"
+    """The `deletion.protection` that does not stop it: "while_read" if the sender has found no reader, and
+    "always" for an erasure, which no protection stops."""
 
 
 class CreatePartitions(Struct, frozen=True):

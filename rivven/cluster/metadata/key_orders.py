@@ -19,6 +19,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.nodes import Nodes, node_of
 from rivven.cluster.metadata.remote_keys import RemoteKeys, RenewRemoteKey
+from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
 
@@ -187,7 +188,9 @@ class KeyOrders:
             order = replace(order, members=tuple(self.keys))
             return (*self._dropped(finished), order), order
         assert order.topic_id is not None
-        deleted, _ = image.of(Topics).decide(DeleteTopic(order.topic_id), image, order.requested_ms)
+        deleted, _ = image.of(Topics).decide(
+            DeleteTopic(order.topic_id, despite=ALWAYS), image, order.requested_ms
+        )
         holders = image.of(Holders).by_topic[order.topic_id]
         if bucket is not None:
             order = replace(order, remote_keys=tuple(bucket.holders), plain_objects=bucket.was_plain)

@@ -71,7 +71,22 @@ THROTTLE_RATES: Final[dict[str, Setting]] = table(
 THROTTLED_CHARACTERS_MAX: Final = 32_767
 """Older versions of DescribeConfigs cannot carry a longer value."""
 
-KNOWN: Final[Mapping[str, Setting]] = {**TOPIC_SETTINGS, **FIXED, **THROTTLED_REPLICAS}
+PROTECTION: Final = "deletion.protection"
+UNPROTECTED, WHILE_READ, ALWAYS = "none", "while_read", "always"
+PROTECTION_LEVEL: Final = 7
+"""From this cluster level on, every node knows `deletion.protection`, and says what its groups read."""
+
+PROTECTING: Final[dict[str, Setting]] = table(
+    Setting(
+        name=PROTECTION,
+        type=SettingKind.STRING,
+        default=UNPROTECTED,
+        choices=(UNPROTECTED, WHILE_READ, ALWAYS),
+        doc="Refuses the deletion of the topic: always, or while a member of a group reads it.",
+    )
+)
+
+KNOWN: Final[Mapping[str, Setting]] = {**TOPIC_SETTINGS, **FIXED, **THROTTLED_REPLICAS, **PROTECTING}
 
 _NOT_FOR_LOGS: Final = KNOWN.keys() - TOPIC_SETTINGS.keys()
 

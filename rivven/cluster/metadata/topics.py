@@ -41,7 +41,15 @@ from rivven.cluster.metadata.topic_names import (
     collision_key,
     name_problem,
 )
-from rivven.cluster.metadata.topic_settings import THROTTLE_RATES, THROTTLED_REPLICAS, running_config
+from rivven.cluster.metadata.topic_settings import (
+    ALWAYS,
+    PROTECTION,
+    PROTECTION_LEVEL,
+    THROTTLE_RATES,
+    THROTTLED_REPLICAS,
+    UNPROTECTED,
+    running_config,
+)
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local, prefix_of
 
@@ -423,6 +431,9 @@ def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
         raise RivvenError("there is no topic with this id", ErrorCode.UNKNOWN_TOPIC_ID)
     if topic.internal:
         raise RivvenError("the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
+    protection = topic.configs.get(PROTECTION, UNPROTECTED)
+    if protection not in (UNPROTECTED, command.despite) and command.despite != ALWAYS:
+        raise RivvenError(f"{PROTECTION} is {protection}: change that first", ErrorCode.POLICY_VIOLATION)
     return (TopicDeleted(topic.topic_id),), topic
 
 
@@ -459,6 +470,8 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
 def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, str]) -> None:
     """An older node would ignore a throttle, and one without keys could not store an encrypted topic."""
     image.of(Nodes).check_throttle(any(map(configs.get, THROTTLED_REPLICAS)))
+    if PROTECTION in configs:
+        image.of(Nodes).require_level(PROTECTION_LEVEL, f"topics with {PROTECTION}")
     check_tiers(image.of(Nodes), image.broker, configs, before)
     if configs.get(ENCRYPTED) == "true" != before.get(ENCRYPTED):
         for node in image.of(Nodes).hosts:

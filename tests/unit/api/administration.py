@@ -171,7 +171,7 @@ class World:
         handlers = {
             "configs": config,
             "topics": topics.TopicHandlers(
-                metadata, replicas, config.entries_of, rule, PartitionShares(metadata)
+                metadata, replicas, config.entries_of, rule, PartitionShares(metadata), readers=None
             ),
             "acls": acls.AclHandlers(metadata, self.acl_enabled),
             "credentials": credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),

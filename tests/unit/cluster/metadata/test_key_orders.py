@@ -72,6 +72,14 @@ def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left()
     assert ClusterErasure.of(order, world.image)[2:5] == ([b"pending", b"done"], [1], [2, 3])
 
 
+def test_no_protection_stops_a_shredding():
+    world = World()
+    topic_id = world.topic(1)
+    world.apply(TopicConfigsChanged(topic_id, {"deletion.protection": "always"}))
+    world.shred(topic_id)
+    assert not world.image.topics
+
+
 def test_a_plain_copy_is_remembered_after_it_has_moved():
     world = World()
     topic_id = world.topic(1)

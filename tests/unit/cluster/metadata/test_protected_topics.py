@@ -1,0 +1,36 @@
+"""The controller enforces `deletion.protection`, whatever the sender of a deletion knew of it."""
+
+import pytest
+
+from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.errors import RivvenError
+from tests.unit.cluster.metadata.controller import Controller
+
+
+def test_it_needs_level_7():
+    cluster = Controller(2)
+    for node in (1, 2):
+        cluster.register(node, levels=(1, 6))
+    cluster.do(UpgradeCluster())
+    with pytest.raises(RivvenError, match="need cluster level 7"):
+        cluster.partition(1, deletion_protection="always")
+
+
+@pytest.mark.parametrize(
+    ("protection", "refused", "accepted"),
+    [
+        ("while_read", "none", "while_read"),
+        ("while_read", "none", "always"),
+        ("always", "while_read", "always"),
+    ],
+)
+def test_only_a_sender_that_has_overcome_the_present_protection_deletes(protection, refused, accepted):
+    cluster = Controller(1)
+    cluster.register(1, levels=LEVELS)
+    cluster.do(UpgradeCluster())
+    topic_id, _ = cluster.partition(1, deletion_protection=protection)
+    with pytest.raises(RivvenError, match=f"is {protection}"):
+        cluster.do(DeleteTopic(topic_id, despite=refused))
+    cluster.do(DeleteTopic(topic_id, despite=accepted))
+    assert not cluster.image.topics
