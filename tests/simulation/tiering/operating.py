@@ -84,7 +84,8 @@ class Operator:
             await self.work(self.current)
             await self.random.choice(steps)()
             await self.check()
-        self.uses_backup and not self.current.backup and await self.switch_backup()
+        if self.uses_backup and not self.current.backup:
+            await self.switch_backup()
         await self.produce(self.current, *TOPICS)
         await self.settle()
         assert self.vouched, "nothing was vouched for"
@@ -364,6 +365,7 @@ class Operator:
             await self.settle()
             await self.produce(former, *TOPICS)
             self.current = await restored(former, f"restored {next(self.numbers)}")
+            self.current.acknowledged = [each for each in former.acknowledged if each in self.vouched]
             self.shelf.clear()
             await self.start(self.current)
             await self.settle()
