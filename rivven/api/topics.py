@@ -385,6 +385,7 @@ class TopicHandlers:
             raise RivvenError(
                 "cleanup.policy of the topic does not delete records", ErrorCode.POLICY_VIOLATION
             )
+        await partition.confirm()
         await wait_for_high_watermark(partition, deadline)
         if offset == HIGH_WATERMARK:
             offset = partition.high_watermark
