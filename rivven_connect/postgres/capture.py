@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterable
-from contextlib import closing
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from threading import Event
-from time import monotonic, time_ns
+from time import monotonic
 from typing import Any
 
-from psycopg2.sql import SQL
-
 from rivven.telemetry.logs import get_logger
-from rivven_connect.masking import Masking, pointer_to
+from rivven_client.failures import NotAllowed
 from rivven_connect.postgres.database import START_OVER, Database, SourceTable, lsn_of
-from rivven_connect.postgres.envelope import Envelope, topic_of
-from rivven_connect.postgres.outbox import FollowedTable, Outbox, SourcePosition, StopRequested
+from rivven_connect.postgres.names import matches
+from rivven_connect.postgres.outbox import Outbox, RowsRefused, SourcePosition, StopRequested, TableTopics
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
-from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of
-from rivven_connect.postgres.values import TYPES_QUERY, Column, types_of
+from rivven_connect.postgres.snapshot import Snapshot, Waiting
+from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
+from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of, type_of
+from rivven_connect.postgres.tables import CatalogLook, FollowedTables
+from rivven_connect.postgres.values import Column
+from rivven_connect.postgres.writer import TableWriter
 
 COMMIT_S = 0.1
 """For so long the database's transactions are gathered into one of the broker."""
@@ -32,10 +35,12 @@ IDLE_S = 2
 CATALOG_S = 10
 """How often the tables and the publication are looked at. The stream says nothing of a dropped table."""
 
-_KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE = b"kBCRT"
+_KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _TYPE = b"kBCRTY"
 _OPERATIONS = dict(zip(b"IUD", "cud", strict=True))
 _BODY = 26
 """Where a message of pgoutput goes on behind its kind, within one of the replication protocol."""
+
+_TRUNCATES_KEPT = 8
 
 _RESTORED = f"the database lacks what the source has read from it, as after a restore; {START_OVER}"
 
@@ -43,14 +48,19 @@ _change = struct.Struct(">xQ17xI").unpack_from
 _log = get_logger("rivven.connect")
 
 
-def slot_of(name: str, settings: PostgresSettings) -> str:
-    """The name of a source's slot, and by default of its publication."""
-    plain = "".join(letter if letter.isascii() and letter.isalnum() else "_" for letter in name.lower())
-    return settings.slot or f"rivven_{plain}"[:63]
+class NewRunNeeded(Exception):
+    """The source begins another run at its stored position, although nothing has failed."""
 
 
 class Capture:
     """`replication` is the connection that holds the source's lock, and `catalog` an ordinary one."""
+
+    _followed: FollowedTables
+    _look: CatalogLook
+    """The latest look at the catalog."""
+    _due: CatalogLook | None
+    """The look that is judged when the stream reaches it."""
+    _stream: ChangeStream
 
     def __init__(
         self,
@@ -62,21 +72,26 @@ class Capture:
         catalog: Database,
         outbox: Outbox,
         stop: Event,
+        status: SourceStatus,
     ) -> None:
-        self._settings, self._transforms, self._stop = settings, transforms, stop
-        self._masking = Masking(transforms)
-        self._fields = self._masking.unknown_fields(())
+        self._name, self._settings, self._transforms = name, settings, transforms
         self._replication, self._catalog, self._outbox = replication, catalog, outbox
-        self._slot = slot_of(name, settings)
-        self._publication = settings.publication or self._slot
-        self._prefix = settings.topic_prefix or name
+        self._status, self._stop, self._waiting = status, stop, Waiting(catalog, status, stop)
+        self._slot, self._publication = settings.slot_of(name), settings.publication_of(name)
         self._split_s = min(SPLIT_S, settings.transaction_timeout_secs / 4)
         self._position = SourcePosition({})
         self._tables: dict[int, SourceTable] = {}
-        self._looked = 0.0
-        self._envelopes: dict[int, tuple[Envelope, int]] = {}
-        """By OID, with the place from which the table's changes count."""
-        self._uncommitted = 0
+        self._topics: dict[str, TableTopics] = {}
+        self._looked = self._confirmed_at = 0.0
+        self._relations: dict[int, tuple[bytes, list[Column]]] = {}
+        """The replica identity and the columns that the stream has last announced, by OID."""
+        self._root: SourceTable | None = None
+        """The partitioned table that the stream has just announced. Its partition comes next."""
+        self._writers: dict[int, TableWriter | None] = {}
+        self._suspects: set[str] | None = None
+        """While it is set, only these changes are sent, and nothing is committed."""
+        self._in_snapshot = False
+        self._uncommitted = self._stored = 0
         self._transaction: tuple[int, int, int] | None = None
         """Of the transaction that is being read: where it commits, when, and its id."""
         self._seen = 0
@@ -88,34 +103,53 @@ class Capture:
     def prepare(self) -> None:
         """Make what is missing, and take the snapshots that are due."""
         self._resume()
-        position, names = self._position, self._settings.qualified_tables
-        position.tables = {name: table for name, table in position.tables.items() if name in names}
-        self._look_at_tables()
-        self._keep_masks()
-        for name in names:
-            self._outbox.make_topic(topic_of(self._prefix, *name.split(".")))
+        position = self._position
+        followed = self._followed = FollowedTables(
+            self._name, self._settings, self._transforms, self._catalog, position
+        )
         # Before the slot is made, so that a run that finds it after a crash knows it for its own.
-        self._outbox.commit(position)
-        published = self._catalog.published(self._publication)
-        if published is None and position.lsn:
-            raise SourceStopped(f"the publication {self._publication} is gone; {START_OVER}")
-        self._check_published(published, position.tables)
-        if published is None or (self._settings.publication is None and set(published) != set(names)):
-            self._catalog.publish(self._publication, [*self._tables.values()], exists=published is not None)
-        self._check_published(self._catalog.published(self._publication), names)
+        self._commit()
+        look = followed.look()
+        for warning in look.found.warnings:
+            _log.warning(warning)
+        followed.choose(look.found)
+        self._make_topics(look.found.topics)
+        self._commit()  # A table is forgotten before it leaves the publication.
+        self._look = look = followed.publish(look)
+        if look.found.topics.keys() != self._topics.keys():
+            raise NewRunNeeded
         if not position.lsn:
-            if (slot := self._catalog.slot(self._slot)) is None:
-                _log.info("the source makes its slot, which waits for open transactions", slot=self._slot)
-                position.lsn, _ = self._replication.create_slot(self._slot)
-            else:
-                position.lsn = lsn_of(slot["confirmed_flush_lsn"])
-        if self._settings.snapshot == "never":
-            for table in self._tables.values():
-                self._follow(table, 0).complete = True
-        self._outbox.commit(position)
+            position.lsn = self._make_slot()
+        for table in look.found.tables:
+            if self._settings.snapshot == "never" and table.name not in position.tables:
+                position.tables[table.name] = followed.begin(table, look, 0, complete=True)
+        followed.take_requests(look)
+        self._commit()
+        self._adopt(look)
+        self._due = look
         complete = {name for name, table in position.tables.items() if table.complete}
-        if due := [table for table in self._tables.values() if table.name not in complete]:
+        if due := [table for table in look.found.tables if table.name not in complete]:
             self._snapshot(due)
+
+    def _make_topics(self, topics: dict[str, str]) -> None:
+        skipped = f"{self._settings.topic_prefix or self._name}.skipped"
+        for name, topic in topics.items():
+            skips = matches(self._settings.skip_bad_rows, name)
+            self._topics[name] = TableTopics(topic, skipped if skips else None)
+            self._outbox.make_topic(topic)
+            if not self._outbox.learn_limit(topic) and skips:
+                raise SourceStopped(
+                    f"`skip_bad_rows` needs the limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
+                )
+        if any(each.skipped for each in self._topics.values()):
+            self._outbox.make_topic(skipped, 1, {"cleanup.policy": "delete"})
+
+    def _make_slot(self) -> int:
+        if (slot := self._catalog.slot(self._slot)) is not None:
+            return lsn_of(slot["confirmed_flush_lsn"])
+        _log.info("the source makes its slot, which waits for open transactions", slot=self._slot)
+        replication = self._replication
+        return self._waiting.run("make its slot", replication, lambda: replication.create_slot(self._slot))[0]
 
     def _resume(self) -> None:
         system, timeline, end, _ = self._replication.ask("IDENTIFY_SYSTEM")[0]
@@ -155,107 +189,107 @@ class Capture:
             return confirmed
         raise SourceStopped(f"the slot {self._slot} {fault}, so changes are missing; {START_OVER}")
 
-    def _look_at_tables(self) -> None:
-        tables = [self._catalog.table(name) for name in self._settings.qualified_tables]
-        for table in tables:
-            if (followed := self._position.tables.get(table.name)) and followed.oid != table.oid:
-                raise SourceStopped(
-                    f"{table.name} was replaced by another table; for a snapshot of that, run the source "
-                    f"once without it in `tables`, or {START_OVER}"
-                )
-        unknown = self._masking.unknown_fields(_names(tables))
-        if unknown := [field for field in unknown if field in self._fields]:
-            raise SourceStopped(f"MaskField names {', '.join(unknown)}, which no table has; correct `fields`")
-        for table in tables:
-            if followed := self._position.tables.get(table.name):
-                self._note_columns(table, followed)
-        self._tables, self._looked = {table.oid: table for table in tables}, monotonic()
+    def _adopt(self, look: CatalogLook) -> None:
+        self._followed.compare(look)
+        self._look, self._looked, self._status.end_lsn = look, monotonic(), look.lsn
+        self._tables = {table.oid: table for table in look.found.tables}
 
-    def _note_columns(self, table: SourceTable, followed: FollowedTable) -> None:
-        """A field whose column was renamed may still name a column of another table."""
+    def _look_again(self) -> None:
+        if self._in_snapshot:  # A look could wait behind an ALTER TABLE that waits for our own snapshot.
+            raise StreamEnded("a table was altered while a snapshot began")
+        look = self._followed.look()
+        if look.found.sets_tables or look.found.sets_options or look.found.topics != self._look.found.topics:
+            raise NewRunNeeded
+        self._adopt(look)
+        self._due = self._due or look
 
-        def named(column: str) -> bool:
-            return not set(self._fields) <= set(self._masking.unknown_fields([column]))
-
-        for number, old in followed.masked.items():
-            if (new := table.names.get(number)) and named(old) and not named(new):
-                raise SourceStopped(
-                    f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
-                )
-        followed.masked = {number: name for number, name in table.names.items() if named(name)}
-        if followed.masked or followed.known:
-            followed.known.update(table.names.values())
-
-    def _keep_masks(self) -> None:
-        """The stream may still bring a masked column under a name that `fields` has had to give up."""
-        gone = self._position.masked
-        if gone and (gone := Masking([_mask_of(gone)]).unknown_fields(_names(self._tables.values()))):
-            self._transforms = [*self._transforms, _mask_of(gone)]
-            self._masking = Masking(self._transforms)
-        self._position.masked = [*gone, *self._fields]
-
-    def _check_published(self, published: dict[str, bool] | None, names: Iterable[str]) -> None:
-        for name in names:
-            if not (published or {}).get(name):
-                mend = (
-                    f"changes are missing; put it back, and {START_OVER}"
-                    if name in self._position.tables
-                    else "add it without filters; partitions need publish_via_partition_root"
-                )
-                raise SourceStopped(f"the publication {self._publication} lacks changes of {name}: {mend}")
-
-    def _follow(self, table: SourceTable, lsn: int) -> FollowedTable:
-        """A chunked snapshot that starts again keeps its first place, so that rows which it has sent and
-        which were deleted since still get their deletes."""
-        new = FollowedTable(table.oid, lsn, False, _key(table.columns))
-        self._note_columns(table, new)
-        return self._position.tables.setdefault(table.name, new)
-
-    def _envelope(self, name: str, columns: list[Column], known: Collection[str] = ()) -> Envelope:
-        """A name that the catalog has never shown may be that of a masked column during a migration."""
-        masking = self._masking
-        if known and (strange := [pointer_to(each.name) for each in columns if each.name not in known]):
-            masking = Masking([*self._transforms, _mask_of(strange)])
-        types = types_of(self._catalog.ask(TYPES_QUERY, [column.type_oid for column in columns]))
-        schema, table = name.split(".")
-        return Envelope(self._prefix, self._settings.database, schema, table, columns, types, masking)
-
-    def _snapshot(self, tables: list[SourceTable]) -> None:
+    def _snapshot(self, tables: list[SourceTable], *, streaming: bool = False) -> None:
+        """While streaming, the changes up to the snapshot are sent first, so that none is skipped."""
         for table in tables:
             self._check_fits(table)
-        with closing(Database(self._settings, replication=True)) as exporter:
-            temporary = f"rivven_snapshot_{exporter.connection.get_backend_pid()}"
-            lsn, snapshot = exporter.create_slot(temporary, for_snapshot=True)
-            self._catalog.ask("begin isolation level repeatable read, read only")
-            self._catalog.ask("set transaction snapshot %s", snapshot)
-        self._catalog.ask(SQL("lock {} in access share mode").format(SQL(", ").join(t.sql for t in tables)))
-        for table in tables:  # A table that was rewritten since the snapshot would look empty.
-            if not table == self._catalog.table(table.name) == self._replication.table(table.name):
-                raise StreamEnded(f"{table.name} was altered while its snapshot began")
-        for table in tables:
-            _log.info("the source takes a snapshot", table=table.name)
-            self._copy(table, lsn)
-        self._catalog.ask("commit")
+        self._status.enter("snapshot")
+        self._in_snapshot = True
+        with closing(Snapshot(self._settings, self._outbox, self._stop)) as snapshot:
+            with self._heartbeats(streaming):
+                snapshot.begin(tables, self._catalog, self._waiting)
+            if streaming:
+                while not self._has_reached(snapshot.lsn):
+                    self._step()
+                self._commit()
+            with self._heartbeats(streaming):
+                for done, table in enumerate(tables, 1):
+                    _log.info("the source takes a snapshot", table=table.name)
+                    estimate = self._catalog.estimated_rows(table)
+                    self._status.snapshot = SnapshotProgress(table.name, 0, estimate, len(tables) - done)
+                    with self._noting_refusals(table.name):
+                        self._copy(snapshot, table, self._status.snapshot)
+        self._in_snapshot = False
 
-    def _copy(self, table: SourceTable, lsn: int) -> None:
-        envelope, outbox = self._envelope(table.name, table.columns), self._outbox
-        began_us = time_ns() // 1000
+    @contextmanager
+    def _heartbeats(self, streaming: bool) -> Iterator[None]:
+        """The database ends a stream that is silent for a minute. The caller leaves the stream alone."""
+        done = Event()
+
+        def beat() -> None:
+            while streaming and not done.wait(IDLE_S):
+                self._stream.confirm(min(self._stored, self._reached), ask=False)
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(beat)  # If the connection is lost, the next read says so.
+            try:
+                yield
+            finally:
+                done.set()
+
+    @contextmanager
+    def _noting_refusals(self, where: str) -> Iterator[None]:
+        """Store which rows were refused, so that the next run does not send all rows before them again."""
+        try:
+            yield
+        except RowsRefused as refused:
+            position = self._outbox.abort()
+            position.suspects[where] = refused.marks
+            self._outbox.commit(position)
+            raise SourceStopped(str(refused)) from None
+
+    def _copy(self, snapshot: Snapshot, table: SourceTable, progress: SnapshotProgress) -> None:
+        position, outbox, name = self._position, self._outbox, table.name
+        writer = TableWriter(self._followed.envelope(table), self._topics[name], outbox)
         chunked, limit_s = self._settings.snapshot == "chunked", self._settings.transaction_timeout_secs
+        old, new = (
+            position.tables.get(name),
+            self._followed.begin(table, self._look, snapshot.lsn, complete=False),
+        )
 
-        def take(row: list[Any]) -> None:
-            outbox.send(envelope.topic, envelope.records("r", None, row, lsn, None, began_us, "true"))
+        def sent() -> None:
             self._uncommitted += 1
             if chunked and self._is_full():
-                self._follow(table, lsn)
+                position.tables.setdefault(name, new)
                 self._commit()
             elif not chunked and outbox.open_s > 0.8 * limit_s:
                 outbox.abort()
-                self._position.outlasted[table.name] = limit_s
+                position.outlasted[name] = limit_s
                 self._commit()
                 self._check_fits(table)
 
-        self._catalog.read(table, take)
-        self._follow(table, lsn).complete = True
+        if name in position.suspects:
+            snapshot.rehearse(table, writer, position.suspects.pop(name))
+        # Before a first snapshot, a topic whose name was chosen by hand may hold another source's rows.
+        by_default = self._settings.topic_prefix is None and not matches(self._settings.topics, name)
+        try:
+            if old.stale if old else by_default:
+                snapshot.sweep(table, writer, sent)
+        except NotAllowed:
+            line = f"a snapshot of {name} deletes the keys that the table has lost; let the runner consume "
+            if old or outbox.open_s:
+                raise SourceStopped(line + writer.topics.rows) from None
+            _log.warning(f"{line}{writer.topics.rows}, and give the table a new label in `resnapshot`")
+        snapshot.copy(table, writer, progress, sent)
+        # A chunked first snapshot that starts again keeps its first place, so that rows which it has sent and
+        # which were deleted since still get their deletes.
+        position.tables[name] = old if old and not old.stale else new
+        position.tables[name].complete = True
+        self._writers.pop(table.oid, None)
         self._commit()
 
     def _check_fits(self, table: SourceTable) -> None:
@@ -272,40 +306,78 @@ class Capture:
     def _commit(self) -> None:
         self._outbox.commit(self._position)
         self._uncommitted = 0
+        self._stored = self._status.lsn = self._position.lsn
 
     def stream(self) -> None:
         """Follow the slot. The database hears of a position only when the broker has committed it."""
-        position, outbox = self._position, self._outbox
+        position = self._position
         # A crash sets a slot back, and so does a restore of the server's files. Only after a crash does the
         # stream bring the last transaction again, and no other up to the stored position.
         self._reached = self._check_slot()
         if position.last is not None and position.last[0] >= self._reached:
             self._reached, self._expected = position.last[0], position.last
-        stream = ChangeStream(self._replication, self._slot, self._publication, self._reached)
+        self._stream = ChangeStream(self._replication, self._slot, self._publication, self._reached)
         if self._check_slot() > self._reached:  # From here on nobody else can advance it.
             raise StreamEnded("the slot has moved while the stream began")
-        _log.info("the source streams", slot=self._slot)
-        stored, confirmed_at = position.lsn, monotonic()
-        while not self._stop.is_set():
-            message = stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
-            urgent = message is not None and self._take(message)
-            idle = monotonic() - confirmed_at > IDLE_S
-            if not self._uncommitted:
-                due = (urgent or idle) and position.lsn > stored
-            elif self._transaction is None:
-                due = urgent or outbox.open_s > COMMIT_S
-            else:
-                due = self._is_full()
-            if due:
-                self._commit()
-                stored = position.lsn
-            if due or urgent or idle:
-                stream.confirm(min(stored, self._reached), ask=idle)
-                confirmed_at = monotonic()
-                if confirmed_at - self._looked > CATALOG_S:
-                    self._look_at_tables()
-                    self._check_published(self._catalog.published(self._publication), position.tables)
-        raise StopRequested
+        with self._noting_refusals(""):
+            if "" in position.suspects:
+                self._rehearse(position.suspects[""])
+            _log.info("the source streams", slot=self._slot)
+            self._status.enter("streaming")
+            while True:
+                if self._step() and monotonic() - self._looked > CATALOG_S:
+                    self._look_again()
+                if self._due is not None and self._has_reached(self._due.lsn):
+                    self._mend(self._due)
+
+    def _rehearse(self, suspects: list[str]) -> None:
+        """Raises RowsRefused if the changes that stopped the last run still cannot be written."""
+        self._suspects = set(suspects)
+        last_commit = max((int(mark.split()[0]) for mark in suspects), default=0)
+        while not self._has_reached(last_commit + 1):
+            self._step()
+        self._outbox.flush()
+        position = self._outbox.abort()
+        del position.suspects[""]
+        self._outbox.commit(position)
+        raise NewRunNeeded
+
+    def _mend(self, look: CatalogLook) -> None:
+        """Take a new snapshot of each table whose topic may no longer give it."""
+        self._due = None
+        self._followed.find_gaps(look)
+        if any(table.stale for table in self._position.tables.values()):
+            self._commit()
+            self._look_again()
+            stale = [table for table in self._look.found.tables if self._position.tables[table.name].stale]
+            self._snapshot(stale, streaming=True)
+            self._status.enter("streaming")
+
+    def _has_reached(self, lsn: int) -> bool:
+        """Whether all transactions that commit before `lsn` have been read, and no change of a later one."""
+        return self._reached >= lsn and (self._transaction is None or not self._seen)
+
+    def _step(self) -> bool:
+        """Take one message, and commit and confirm if that is due. Whether it has confirmed."""
+        if self._stop.is_set():
+            raise StopRequested
+        message = self._stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
+        urgent = message is not None and self._take(message)
+        idle = monotonic() - self._confirmed_at > IDLE_S
+        if self._suspects is not None:
+            due = False
+        elif not self._uncommitted:
+            due = (urgent or idle) and self._position.lsn > self._stored
+        elif self._transaction is None:
+            due = urgent or self._outbox.open_s > COMMIT_S
+        else:
+            due = self._is_full()
+        if due:
+            self._commit()
+        if due or urgent or idle:
+            self._stream.confirm(min(self._stored, self._reached), ask=idle)
+            self._confirmed_at = monotonic()
+        return due or urgent or idle
 
     def _take(self, message: bytes) -> bool:
         """Whether the database waits for an answer, as it does before it shuts down."""
@@ -313,12 +385,14 @@ class Capture:
             end, _, urgent = struct.unpack_from(">Qq?", message, 1)
             if self._transaction is None:
                 self._reach(end)
+                if end >= self._status.end_lsn:
+                    self._status.end_lsn, self._status.behind_since_us = end, None
             return bool(urgent)
         kind = message[_BODY - 1]
         if kind in _OPERATIONS:
             if self._is_new():
                 lsn, oid = _change(message)
-                self._send(oid, _OPERATIONS[kind], lsn, *rows_of(message, _BODY + 4))
+                self._send(oid, _OPERATIONS[kind], lsn, *rows_of(message, _BODY + 4, self._catalog.codec))
         elif kind == _BEGIN:
             self._begin(struct.unpack_from(">QqI", message, _BODY))
         elif kind == _COMMIT:
@@ -326,8 +400,10 @@ class Capture:
             self._transaction = None
             self._reach(end)
         elif kind == _RELATION:
-            self._learn(_change(message)[1], *relation_of(message, _BODY + 4))
-        elif kind == _TRUNCATE and self._is_new() and not self._settings.skip_truncates:
+            self._learn(_change(message)[1], *relation_of(message, _BODY + 4, self._catalog.codec))
+        elif kind == _TYPE:
+            self._followed.dropped_types[_change(message)[1]] = type_of(message, _BODY + 4)
+        elif kind == _TRUNCATE and self._is_new():
             lsn, count = _change(message)
             for oid in struct.unpack_from(f">{count}I", message, _BODY + 5):
                 self._send(oid, "t", lsn, None, None)
@@ -338,6 +414,7 @@ class Capture:
             raise SourceStopped(_RESTORED)
         self._transaction = self._position.last = transaction
         self._expected, self._seen = None, 0
+        self._status.behind_since_us = transaction[1] + EPOCH_US
         self._reach(transaction[0])
 
     def _reach(self, lsn: int) -> None:
@@ -356,45 +433,50 @@ class Capture:
         return True
 
     def _send(self, oid: int, op: str, lsn: int, before: list[Any] | None, after: list[Any] | None) -> None:
-        if oid in self._envelopes and self._transaction is not None:
-            (envelope, first), (commit, at_us, txid) = self._envelopes[oid], self._transaction
-            if commit >= first:
-                at_us += EPOCH_US
-                records = envelope.records(op, before, after, lsn, txid, at_us, "false", self._last_commit)
-                self._outbox.send(envelope.topic, records)
-                self._uncommitted += 1
+        self._root = None
+        if (table := self._tables.get(oid)) is None or self._transaction is None:
+            return
+        followed, (commit, at_us, txid) = self._position.tables[table.name], self._transaction
+        mark = f"{commit} {lsn}"
+        if commit < followed.lsn:
+            return
+        if op == "t":
+            followed.truncated = [*followed.truncated, txid][-_TRUNCATES_KEPT:]
+            if self._settings.skip_truncates:
+                return
+        if oid not in self._writers:
+            self._writers[oid] = self._writer(table, txid)
+        writer = self._writers[oid]
+        if writer is None or (self._suspects is not None and mark not in self._suspects):
+            return
+        if self._settings.snapshot == "never" or (
+            writer.envelope.has_key(before) and writer.envelope.has_key(after)
+        ):
+            writer.write(mark, op, before, after, lsn, txid, at_us + EPOCH_US, "false", self._last_commit)
+            self._uncommitted += 1
+        else:
+            self._followed.mark_stale(table.name, "a change lacks a column of its key")
 
     def _learn(self, oid: int, replica_identity: bytes, columns: list[Column]) -> None:
         """Take up a table's columns as they were at this place of the stream. The catalog may be ahead."""
-        if oid not in self._tables:
-            return
-        table = self._catalog.table(self._tables[oid].name)
-        if (table.oid, table.columns) != (oid, self._tables[oid].columns):
-            self._look_at_tables()  # A masked column may have been renamed.
-        followed = self._position.tables[table.name]
-        identity = [column.name for column in columns if column.identity]
-        for key in (_key(table.columns), followed.key, [] if replica_identity == b"f" else identity):
-            if set(key) == set(identity) if replica_identity == b"d" else set(key) <= set(identity):
-                break
-        followed.key = key
-        required = {column.name for column in table.columns if not column.nullable}
-        columns = [
-            column._replace(
-                key=key.index(column.name) + 1 if column.name in key else 0,
-                nullable=column.name not in required,
-            )
-            for column in columns
-        ]
-        self._envelopes[oid] = self._envelope(table.name, columns, followed.known), followed.lsn
+        root, self._root = self._root, None
+        if (table := self._tables.get(oid)) is not None:
+            self._relations[oid] = replica_identity, columns
+            self._writers.pop(oid, None)
+            self._root = table if table.partitioned else None
+        elif root is not None and self._transaction is not None:
+            # The partition may be gone before the next look at the catalog.
+            followed = self._position.tables[root.name]
+            if self._transaction[0] >= followed.lsn and followed.leaves is not None:
+                followed.leaves.setdefault(oid, (0, []))
 
-
-def _names(tables: Iterable[SourceTable]) -> list[str]:
-    return [column.name for table in tables for column in table.columns]
-
-
-def _mask_of(fields: list[str]) -> dict[str, Any]:
-    return {"type": "MaskField", "config": {"fields": fields}}
-
-
-def _key(columns: list[Column]) -> list[str]:
-    return [column.name for column in sorted(columns, key=lambda column: column.key) if column.key]
+    def _writer(self, known: SourceTable, txid: int) -> TableWriter | None:
+        try:
+            table = self._catalog.table(known.name)
+        except SourceStopped:
+            self._look_again()  # It knows whether a pattern has merely lost a table.
+            raise
+        if (table.oid, table.columns) != (known.oid, known.columns):
+            self._look_again()  # A masked column may have been renamed.
+        envelope = self._followed.envelope_then(table, *self._relations[known.oid], txid)
+        return TableWriter(envelope, self._topics[table.name], self._outbox) if envelope else None

@@ -6,16 +6,18 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Sequence
+from functools import cache
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import psycopg2
-from psycopg2.errors import InsufficientPrivilege
+from psycopg2.extensions import encodings
 from psycopg2.extras import LogicalReplicationConnection
-from psycopg2.sql import SQL, Composable, Identifier
 
+from rivven.telemetry.logs import get_logger
+from rivven_connect.postgres.names import name_of, parts_of, quoted
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
-from rivven_connect.postgres.values import SESSION, Column
+from rivven_connect.postgres.values import SESSION, Column, Damaged
 
 START_OVER = "to start over with a new snapshot, drop the slot and delete the topic of the source's position"
 
@@ -38,62 +40,226 @@ _SESSION = SESSION | {
 }
 
 # pg_partition_tree takes locks, and could wait behind an ALTER TABLE that waits for our own snapshot.
-_TABLE = """
-select t.oid, t.relkind = 'p', array_agg(p.relfilenode order by p.oid), min(p.oid::regclass::text) filter (
-    where p.relkind = 'r' and p.relreplident <> 'f' and not exists (
-        select from pg_index i left join pg_index k on k.indrelid = i.indrelid and k.indisprimary
-        where i.indrelid = p.oid and i.indisvalid and i.indimmediate and case p.relreplident
-            when 'd' then i.indisprimary
-            when 'i' then i.indisreplident and coalesce(k.indkey::int2[] <@ i.indkey::int2[], true) end))
-from pg_class t join pg_namespace n on n.oid = t.relnamespace
-cross join lateral (
-    with recursive tree(oid) as (
-        select t.oid union
-        select inhrelid from pg_inherits join tree on inhparent = oid where t.relkind = 'p')
-    table tree) tree
-join pg_class p on p.oid = tree.oid
-where n.nspname = %s and t.relname = %s and t.relkind in ('r', 'p') group by 1, 2
+_TREE = """
+with recursive tree(oid, kind, links, commands) as (
+    select t.oid, relkind, '{}'::int8[], '{}'::int8[]
+    from pg_class t join pg_namespace n on n.oid = relnamespace
+    where nspname::text = %s and relname::text = %s and relkind in ('r', 'p')
+    union all
+    select c.oid, relkind, links || i.xmin::text::int8, commands || i.cmin::text::int8
+    from tree join pg_inherits i on inhparent = tree.oid and kind = 'p' join pg_class c on c.oid = inhrelid)
+select oid, oid::regclass::text, kind, relpersistence, relreplident,
+    relfilenode, c.xmin::text::int8, links, commands,
+    (select json_agg(json_build_array(indisprimary, indisreplident, indimmediate, array(
+        select attname from unnest((indkey::int2[])[0:indnkeyatts - 1]) with ordinality k(number, place)
+        join pg_attribute on attrelid = indrelid and attnum = number order by place)))
+    from pg_index where indrelid = c.oid and (indisvalid or kind = 'p') and (indisprimary or indisreplident)),
+    (select json_object_agg(attname, attgenerated) from pg_attribute
+    where attrelid = c.oid and attgenerated <> '' and not attisdropped)
+from tree join pg_class c using (oid) order by cardinality(links), c.oid
 """
 
-# Generated columns are not part of the stream, so the snapshot leaves them out too.
 _COLUMNS = """
-select attname, atttypid, atttypmod,
-    coalesce(array_position((indkey::int2[])[0:indnkeyatts - 1], attnum), 0), not attnotnull, attnum
-from pg_attribute left join lateral (
-    select * from pg_index where indrelid = attrelid and (indisprimary or indisreplident)
-    order by indisprimary desc limit 1) i on true
-where attrelid = %s and attnum > 0 and not attisdropped and attgenerated = '' order by attnum
+select attname, atttypid, atttypmod, not attnotnull, attnum from pg_attribute
+where attrelid = %s and attnum > 0 and not attisdropped order by attnum
+"""
+
+_RELATIVES = """
+with recursive up(oid) as (
+    select oid from pg_class where oid = %s and relispartition
+    union select inhparent from pg_inherits join up on inhrelid = oid)
+select nspname, relname, relkind = 'p', c.oid from pg_class c join pg_namespace n on n.oid = relnamespace
+where relpersistence <> 't' and c.oid in (
+    table up union select inhrelid from pg_inherits join pg_class on oid = inhrelid
+    where inhparent = %s and not relispartition)
+order by 1, 2
+"""
+
+_NAMES = """
+select nspname, relname from pg_class c join pg_namespace n on n.oid = relnamespace
+where relkind in ('r', 'p') and not relispartition and relpersistence <> 't'
+    and nspname !~ '^pg_' and nspname <> 'information_schema' order by 1, 2
+"""
+
+_PUBLICATION = """
+select pubinsert and pubupdate and pubdelete, pubtruncate, pubviaroot,
+    coalesce(to_jsonb(p)->>'pubgencols' = 's', false), pg_has_role(pubowner, 'usage')
+from pg_publication p where pubname = %s
 """
 
 _PUBLISHED = """
-select schemaname || '.' || tablename, (to_jsonb(t)->>'rowfilter') is null and not exists (
+select schemaname, tablename, (to_jsonb(t)->>'rowfilter') is null and not exists (
     select from pg_publication_rel r join pg_publication p on p.oid = prpubid
     where p.pubname = t.pubname and prrelid = format('%%I.%%I', schemaname, tablename)::text::regclass
     and (to_jsonb(r)->>'prattrs') is not null)
 from pg_publication_tables t where pubname = %s
 """
 
+# Every way of taking a table out of a publication, or of filtering its changes, renews one of these ids.
+_MEMBERSHIP = """
+with recursive up(oid) as (
+    select %s::oid union
+    select inhparent from pg_inherits join up on inhrelid = up.oid join pg_class c on c.oid = up.oid
+    where relispartition)
+select concat_ws(' ', p.oid, p.xmin, array(
+    select r.oid from pg_publication_rel r join up on prrelid = up.oid where prpubid = p.oid order by 1), {})
+from pg_publication p where pubname = %s
+"""
+
+_BY_SCHEMA = """array(
+    select n.oid || ':' || d.xmin from pg_publication_namespace n
+    join pg_depend d on refclassid = 'pg_namespace'::regclass and refobjid = pnnspid
+    join up on classid = 'pg_class'::regclass and objid = up.oid where pnpubid = p.oid order by 1)"""
+
+_BLOCKER = """
+select coalesce(
+    (select 'the prepared transaction ' || quote_literal(gid) from pg_prepared_xacts
+    join pg_locks on transactionid = transaction where pid = %s and not granted limit 1),
+    (select coalesce('the transaction of the process ' || nullif(pid, 0), 'a prepared transaction')
+    from unnest(pg_blocking_pids(%s)) pid limit 1))
+"""
+
+_WITH_HOLES = re.compile(r"SQL_ASCII|WIN\d+|LATIN3|ISO_8859_[678]")
+"""Encodings that store bytes which PostgreSQL then fails to convert. The source converts them itself."""
+
+_log = get_logger("rivven.connect")
+
 _ESCAPE = re.compile(r"\\(.)")
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "\\": "\\"}
+
+
+class Harmful(SourceStopped):
+    """PostgreSQL refuses the application's UPDATE and DELETE on a table while it is published."""
+
+
+class Leaf(NamedTuple):
+    """A relation that stores rows: the table itself, or one of its partitions."""
+
+    file: int
+    """It changes when the relation is truncated or rewritten."""
+    altered_by: int
+    """The id of the transaction that last changed its row in `pg_class`."""
+    links: list[int]
+    """The ids of the transactions that attached it and its ancestors."""
+    commands: list[int]
+    """The commands within those transactions."""
+
+
+class _KeyIndex(NamedTuple):
+    primary: bool
+    identity: bool
+    immediate: bool
+    columns: list[str]
+
+
+class _Relation(NamedTuple):
+    oid: int
+    sql: str
+    kind: str
+    persistence: str
+    identity: str
+    leaf: Leaf
+    indexes: list[_KeyIndex]
+    generated: dict[str, str]
+    """`s` for a stored column, and `v` for a virtual one."""
 
 
 class SourceTable(NamedTuple):
     """A table as the catalog has it."""
 
     name: str
-    """SCHEMA.TABLE."""
     oid: int
     partitioned: bool
-    files: list[int]
-    """They change when the table or a partition is rewritten."""
+    leaves: dict[int, Leaf]
     columns: list[Column]
+    """Those that records have. A generated column is among them only if it is in the key."""
     names: dict[int, str]
-    """The names of its columns by their numbers, which a renaming keeps."""
+    """The names of these columns by their numbers, which a renaming keeps."""
+    left_out: list[str]
+    """The other generated columns."""
+    generated_identity: bool
+    """Whether its publication must publish generated columns."""
+    constraint: tuple[int, int]
+    """The OID of its primary key, which a retyped key column renews, and the transaction that made it."""
+    children: list[str]
+    """The tables that inherit from it. They are tables of their own; partitions are not."""
+    ancestors: dict[str, int]
+    """The OIDs of the tables of which it is a partition."""
 
     @property
-    def sql(self) -> Composable:
-        """Tables that inherit from it are tables of their own; partitions are not."""
-        return SQL("{}" if self.partitioned else "only {}").format(Identifier(*self.name.split(".")))
+    def sql(self) -> str:
+        return ("" if self.partitioned else "only ") + ".".join(map(quoted, parts_of(self.name)))
+
+    @property
+    def key(self) -> list[str]:
+        return [column.name for column in sorted(self.columns, key=lambda column: column.key) if column.key]
+
+
+class Publication(NamedTuple):
+    rows: bool
+    """Whether it publishes INSERT, UPDATE and DELETE."""
+    truncates: bool
+    via_root: bool
+    generated: bool
+    owned: bool
+
+    def publishes(self, *, truncates: bool) -> bool:
+        return self.rows and (self.truncates or not truncates)
+
+
+def _key_of(root: _Relation, version: int) -> list[str]:
+    """The primary key, or else the index that is the replica identity. Raises SourceStopped."""
+    fault = None
+    for index in sorted(root.indexes, reverse=True):
+        if not index.immediate:
+            fault = "is deferrable, so two rows can hold one key for a while; make it NOT DEFERRABLE"
+        elif version < 18 and (generated := [name for name in index.columns if name in root.generated]):
+            fault = (
+                f"has the generated column {generated[0]}, which PostgreSQL streams only from version 18 on; "
+                "choose another primary key"
+            )
+        else:
+            return index.columns
+    if fault:
+        # A deferrable primary key is no replica identity.
+        harmful = root.identity == "d" and not all(index.immediate for index in root.indexes)
+        raise (Harmful if harmful else SourceStopped)(
+            f"the key of {root.sql} {fault}, or key the records by a unique index on ordinary NOT NULL "
+            f"columns: ALTER TABLE {root.sql} REPLICA IDENTITY USING INDEX ..."
+        )
+    return []
+
+
+def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> list[str]:
+    """The generated columns that PostgreSQL needs published for this relation. Raises SourceStopped."""
+    if leaf.kind != "r":
+        raise SourceStopped(
+            f"{leaf.sql} is a foreign partition of {table}, and PostgreSQL streams none of its changes; "
+            "detach it, or list the other partitions in `tables`"
+        )
+    if leaf.persistence != "p":
+        raise SourceStopped(
+            f"{leaf.sql} is unlogged, so PostgreSQL streams none of its changes; leave {table} out, or run: "
+            f"ALTER TABLE {leaf.sql} SET LOGGED"
+        )
+    columns = list(leaf.generated)
+    if leaf.identity != "f":
+        chosen = (each for each in leaf.indexes if {"d": each.primary, "i": each.identity}.get(leaf.identity))
+        columns = next((each.columns for each in chosen if each.immediate), [])
+        if not columns or not set(key) <= set(columns):
+            line = (
+                f"{leaf.sql} has no replica identity that holds its key, and PostgreSQL refuses UPDATE and "
+                "DELETE on a published table without one; give it a primary key as its identity, or run "
+                f"ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
+            )
+            raise SourceStopped(line) if columns else Harmful(line)
+    if virtual := [name for name in columns if leaf.generated.get(name) == "v"]:
+        raise Harmful(
+            f"the replica identity of {leaf.sql} has the virtual column {virtual[0]}, and PostgreSQL refuses "
+            "UPDATE and DELETE on such a table once it is published; give it a primary key, and run: "
+            f"ALTER TABLE {leaf.sql} REPLICA IDENTITY DEFAULT",
+        )
+    return [name for name in columns if name in leaf.generated and version >= 18]
 
 
 def _login(settings: PostgresSettings) -> dict[str, Any]:
@@ -138,6 +304,11 @@ class Database:
             self.connection: Any = psycopg2.connect(connection_factory=factory, **login)
         finally:
             os.environ.update(hidden)
+        self.version: int = self.connection.server_version // 10_000
+        stored = self.connection.get_parameter_status("server_encoding") or ""
+        self.encoding: str = stored if _WITH_HOLES.fullmatch(stored) else "UTF8"
+        """In which rows are asked for. `codec` is Python's name for it."""
+        self.codec: str = "utf-8" if self.encoding == "SQL_ASCII" else encodings[self.encoding]
         if not replication:  # which has no other mode
             self.connection.autocommit = True
         self.ask(
@@ -152,54 +323,146 @@ class Database:
     def close(self) -> None:
         self.connection.close()
 
-    def ask(self, statement: str | Composable, *parameters: object) -> list[Any]:
+    def ask(self, statement: str, *parameters: object) -> list[Any]:
         """The rows of a statement, if it has any."""
         with self.connection.cursor() as cursor:
             cursor.execute(statement, parameters or None)
             return list(cursor.fetchall()) if cursor.description else []
 
+    def table_names(self) -> list[str]:
+        """The tables that a pattern can match: no partitions, and none of the system's."""
+        return [name_of(*row) for row in self.ask(_NAMES)]
+
     def table(self, name: str) -> SourceTable:
-        """Raises SourceStopped unless the table exists and can be published without harm."""
-        found = self.ask(_TABLE, *name.split("."))
-        if not found:
+        """Raises SourceStopped unless the table exists, has a usable key or none, and is safe to publish."""
+        tree = [
+            _Relation._make((*row[:5], Leaf(*row[5:9]), [*map(_KeyIndex._make, row[9] or [])], row[10] or {}))
+            for row in self.ask(_TREE, *parts_of(name))
+        ]
+        if not tree:
             raise SourceStopped(
                 f"there is no table {name}; names are case sensitive, and if it was renamed or dropped, "
                 "change `tables`"
             )
-        oid, partitioned, files, without_identity = found[0]
-        if without_identity:
-            raise SourceStopped(
-                f"{without_identity} has no replica identity that holds its key, and PostgreSQL refuses "
-                "UPDATE and DELETE on a published table without one; give it a primary key as its identity, "
-                f"or run ALTER TABLE {without_identity} REPLICA IDENTITY FULL"
-            )
-        rows = self.ask(_COLUMNS, oid)
-        columns, names = [Column(*row[:-1]) for row in rows], {row[-1]: row[0] for row in rows}
-        return SourceTable(name, oid, partitioned, files, columns, names)
-
-    def published(self, publication: str) -> dict[str, bool] | None:
-        """The publication's tables, and whether each is there whole. None if there is no such publication."""
-        found = self.ask(
-            "select pubinsert and pubupdate and pubdelete from pg_publication where pubname = %s", publication
+        root, leaves = tree[0], [each for each in tree if each.kind != "p"]
+        key = _key_of(root, self.version)
+        generated = [column for leaf in leaves for column in _identity_of(name, leaf, key, self.version)]
+        left_out = [column for column in root.generated if column not in key]
+        rows = [row for row in self.ask(_COLUMNS, root.oid) if row[0] not in left_out]
+        constraint = self.ask(
+            "select oid, xmin::text::int8 from pg_constraint where conrelid = %s and contype = 'p'", root.oid
         )
-        if not found:
+        relatives = [(name_of(*row[:2]), *row[2:]) for row in self.ask(_RELATIVES, root.oid, root.oid)]
+        return SourceTable(
+            name,
+            root.oid,
+            root.kind == "p",
+            {leaf.oid: leaf.leaf for leaf in leaves},
+            [
+                Column(row[0], row[1], row[2], key.index(row[0]) + 1 if row[0] in key else 0, row[3])
+                for row in rows
+            ],
+            {row[4]: row[0] for row in rows},
+            left_out,
+            bool(generated),
+            constraint[0] if constraint else (0, 0),
+            [other for other, above, oid in relatives if not above and oid != root.oid],
+            {other: oid for other, above, oid in relatives if above and oid != root.oid},
+        )
+
+    def check_readable(self, table: SourceTable) -> None:
+        """Raises SourceStopped if a snapshot would fail, which it would do only after the slot is made."""
+        ((user, schema, rows, policy),) = self.ask(
+            "select quote_ident(current_user), has_schema_privilege(relnamespace, 'usage'), "
+            "has_table_privilege(oid, 'select'), row_security_active(oid) from pg_class where oid = %s",
+            table.oid,
+        ) or [("", True, True, False)]
+        if not schema or not rows:
+            usage = f"grant usage on schema {quoted(parts_of(table.name)[0])} to {user}; "
+            raise SourceStopped(
+                f"the user may not read {table.name}; let its owner run: {'' if schema else usage}"
+                f"grant select on {table.sql.removeprefix('only ')} to {user}"
+            )
+        if policy:
+            raise SourceStopped(
+                f"row-level security hides rows of {table.name}; let a superuser run: "
+                f"alter user {user} bypassrls"
+            )
+
+    def publication(self, name: str) -> Publication | None:
+        return next((Publication(*row) for row in self.ask(_PUBLICATION, name)), None)
+
+    def published(self, publication: str, *, truncates: bool = True) -> dict[str, bool] | None:
+        """The publication's tables, and whether each is there whole. None if there is no such publication."""
+        if (found := self.publication(publication)) is None:
             return None
-        return {name: whole and found[0][0] for name, whole in self.ask(_PUBLISHED, publication)}
+        operations = found.publishes(truncates=truncates)
+        return {name_of(*row[:2]): row[2] and operations for row in self.ask(_PUBLISHED, publication)}
+
+    def may_publish(self, tables: Sequence[SourceTable], *, create: bool) -> bool:
+        ((owner, creator),) = self.ask(
+            "select bool_and(pg_has_role(relowner, 'usage')), "
+            "has_database_privilege(current_database(), 'create') from pg_class where oid = any(%s::oid[])",
+            [table.oid for table in tables],
+        )
+        return bool(owner and (creator or not create))
+
+    def publishing(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> str:
+        """The statement that makes these the tables of the publication."""
+        listed = ", ".join(table.sql for table in tables)
+        if exists:
+            return f"alter publication {quoted(publication)} set table {listed}"
+        return f"create publication {quoted(publication)} for table {listed} with ({self._options()})"
+
+    def setting_options(self, publication: str) -> str:
+        """The statement that makes a publication publish all changes of its tables."""
+        operations = "publish = 'insert, update, delete, truncate'"
+        return f"alter publication {quoted(publication)} set ({operations}, {self._options()})"
+
+    def _options(self) -> str:
+        generated = ", publish_generated_columns = stored" if self.version >= 18 else ""
+        return f"publish_via_partition_root = true{generated}"
 
     def publish(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> None:
-        """Make these the tables of the publication."""
-        statement = (
-            "alter publication {} set table {}"
-            if exists
-            else "create publication {} for table {} with (publish_via_partition_root = true)"
+        self.ask(self.publishing(publication, tables, exists=exists))
+
+    def withdraw(self, publication: str, table: str) -> None:
+        name = ".".join(map(quoted, parts_of(table)))
+        self.ask(f"alter publication {quoted(publication)} drop table only {name}")
+
+    def membership(self, publication: str, oid: int) -> str:
+        """A text that stays the same for as long as the publication has the table in the same way."""
+        found = self.ask(_MEMBERSHIP.format(_BY_SCHEMA if self.version >= 15 else "'{}'"), oid, publication)
+        return str(found[0][0]) if found else "none"
+
+    def horizon(self) -> int:
+        """The id of the oldest running transaction, or the next id."""
+        return int(self.ask("select txid_snapshot_xmin(txid_current_snapshot())")[0][0]) % (1 << 32)
+
+    def log_end(self) -> int:
+        end = (
+            "case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end"
         )
-        whole = SQL(statement).format(Identifier(publication), SQL(", ").join(each.sql for each in tables))
-        try:
-            self.ask(whole)
-        except InsufficientPrivilege:
-            raise SourceStopped(
-                f"the user may not publish; let the tables' owner run: {whole.as_string(self.connection)}"
-            ) from None
+        return lsn_of(self.ask(f"select {end}")[0][0])
+
+    def has_rows_before(self, table: SourceTable, leaf: int, xid: int, command: int) -> bool:
+        """Whether the relation has a row that was written before this command of this transaction."""
+        # The user may read only the root. The partition's bounds keep the query from reading the others.
+        bounds = self.ask("select pg_get_partition_constraintdef(%s)", leaf)[0][0] or "true"
+        older = f"age(xmin) not between 0 and age('{xid}'::xid)"
+        older += f" or xmin = '{xid}'::xid and cmin::text::int8 < {command}"
+        rows = f"{table.sql} where tableoid = {leaf} and {bounds} and ({older})"
+        return bool(self.ask(f"select from {rows} limit 1"))
+
+    def estimated_rows(self, table: SourceTable) -> int | None:
+        statement = "select sum(reltuples)::int8 from pg_class where oid = any(%s::oid[]) and reltuples > 0"
+        estimate: int | None = self.ask(statement, list(table.leaves))[0][0]
+        return estimate
+
+    def blocker_of(self, pid: int) -> str | None:
+        """The transaction for which a backend waits, in words."""
+        blocker: str | None = self.ask(_BLOCKER, pid, pid)[0][0]
+        return blocker
 
     def slot(self, name: str) -> dict[str, Any] | None:
         """The row of `pg_replication_slots`, whose columns differ between versions."""
@@ -209,24 +472,51 @@ class Database:
     def create_slot(self, name: str, *, for_snapshot: bool = False) -> tuple[int, str]:
         """Where the slot begins, and its snapshot. This waits for all transactions that are writing."""
         kind = "TEMPORARY LOGICAL pgoutput EXPORT" if for_snapshot else "LOGICAL pgoutput NOEXPORT"
-        row = self.ask(SQL(f"CREATE_REPLICATION_SLOT {{}} {kind}_SNAPSHOT").format(Identifier(name)))[0]
+        row = self.ask(f"CREATE_REPLICATION_SLOT {quoted(name)} {kind}_SNAPSHOT")[0]
         return lsn_of(row[1]), row[2]
 
-    def read(self, table: SourceTable, take: Callable[[list[Any]], None]) -> None:
-        """Hand over the table's rows one by one, as the texts that the stream has for them."""
+    def read(
+        self,
+        table: SourceTable,
+        take: Callable[[str, list[Any]], None],
+        places: list[str] | None = None,
+        *,
+        only_key: bool = False,
+    ) -> None:
+        """Hand over each row's `ctid` and the texts that the stream has for it. `places` are `ctid`s."""
+        codec = self.codec
 
         def write(line: bytes) -> None:
-            texts = line[:-1].decode().split("\t")
-            take([_unescaped(text) if "\\" in text else text for text in texts])
+            try:
+                texts = line[:-1].decode(codec).split("\t")
+            except UnicodeDecodeError:
+                texts = [decoded(each, codec) for each in line[:-1].split(b"\t")]
+            take(texts[0], [_unescaped(text) if "\\" in text else text for text in texts[1:]])
 
-        names = SQL(", ").join(Identifier(column.name) for column in table.columns)
+        names = (quoted(column.name) if column.key or not only_key else "null" for column in table.columns)
         with self.connection.cursor() as cursor:
-            statement = SQL("copy (select {} from {}) to stdout").format(names, table.sql)
+            rows = f"select {', '.join(['ctid', *names])} from {table.sql}"  # noqa: S608 - quoted names
+            if places is not None:
+                rows += cursor.mogrify(" where ctid = any(%s::tid[])", [places]).decode()
+            statement = f"copy ({rows}) to stdout (encoding '{self.encoding}')"
             cursor.copy_expert(statement, SimpleNamespace(write=write))
 
 
+def decoded(raw: bytes, codec: str) -> str:
+    try:
+        return raw.decode(codec)
+    except UnicodeDecodeError:
+        _warn_of_damage()
+        return Damaged(raw.decode(codec, "replace"))
+
+
+@cache
+def _warn_of_damage() -> None:
+    _log.warning("the database has bytes that are no text in its encoding; records have U+FFFD for them")
+
+
 def _unescaped(text: str) -> str | None:
-    return None if text == "\\N" else _ESCAPE.sub(lambda found: _ESCAPED[found[1]], text)
+    return None if text == "\\N" else type(text)(_ESCAPE.sub(lambda found: _ESCAPED[found[1]], text))
 
 
 def lsn_of(text: str) -> int:

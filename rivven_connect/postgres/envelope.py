@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 import orjson
 
 from rivven_connect.masking import Masking, Unwritable
-from rivven_connect.postgres.values import UNCHANGED, Column, Convert, Type, Unsent, form_of
+from rivven_connect.postgres.names import name_of
+from rivven_connect.postgres.values import UNCHANGED, Column, Convert, Damaged, Type, Unsent, form_of
 
 Row = Sequence[str | Unsent | None]
 Change = tuple[bytes | None, bytes | None, list[tuple[str, bytes | None]]]
@@ -19,6 +20,16 @@ Change = tuple[bytes | None, bytes | None, list[tuple[str, bytes | None]]]
 
 def topic_of(prefix: str, schema: str, table: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "_", f"{prefix}.{schema}.{table}")
+
+
+class BadRow(Unwritable):
+    """One row or change cannot become a record, and others can."""
+
+    def __init__(
+        self, reason: str, advice: str = "correct the row and give its table a new label in `resnapshot`"
+    ) -> None:
+        super().__init__(reason)
+        self.advice = advice
 
 
 class _Field(NamedTuple):
@@ -42,21 +53,23 @@ class Envelope:
         types: Mapping[int, Type],
         masking: Masking,
     ) -> None:
-        self.topic = topic_of(prefix, schema, table)
-        self._table = f"{schema}.{table}"
+        self.table = name_of(schema, table)
         self._old: list[_Field] = []
         self._new: list[_Field] = []
         self._keys: list[_Field] = []
         for place, column in enumerate(columns):
+            if column.left_out:
+                continue
             form = form_of(column.type_oid, column.type_modifier, types)
-            convert = masking.in_value(self._table, column.name, form)
+            convert = masking.in_value(self.table, column.name, form)
             field = _Field(place, column.name, convert, form.unchanged)
             self._new.append(field)
             # An old row may have only the key. Its other columns get a zero where they cannot be null.
             self._old.append(field if column.nullable or column.identity else field._replace(null=form.zero))
             if column.key:
-                self._keys.append(field._replace(convert=masking.in_key(self._table, column.name, form)))
+                self._keys.append(field._replace(convert=masking.in_key(self.table, column.name, form)))
         self._keys.sort(key=lambda field: columns[field.place].key)
+        self.keyed = bool(self._keys)
         self._source: dict[str, Any] = {
             "version": "rivven",
             "connector": "postgresql",
@@ -79,10 +92,7 @@ class Envelope:
         last_commit_lsn: int | None = None,
     ) -> list[Change]:
         """`op` is r, c, u, d or t. A deletion brings its tombstone, and a new key makes three records."""
-        source = self._source
-        source["ts_ms"], source["ts_us"], source["ts_ns"] = commit_us // 1000, commit_us, commit_us * 1000
-        source["snapshot"], source["txId"], source["lsn"] = snapshot, txid, lsn
-        source["sequence"] = f'["{last_commit_lsn}","{lsn}"]' if last_commit_lsn else f'[null,"{lsn}"]'
+        self._locate(lsn, txid, commit_us, snapshot, last_commit_lsn)
         if before is None:
             return [(self._key(after), self._value(op, None, after), [])]
         old_key = self._key(before)
@@ -97,6 +107,37 @@ class Envelope:
         creation: Change = (key, self._value("c", None, after), [("__debezium.oldkey", old_key)])
         return [*self._deletion(old_key, before, [("__debezium.newkey", key)]), creation]
 
+    def deletion_of(
+        self, key: bytes, lsn: int, txid: int | None, commit_us: int, snapshot: str
+    ) -> list[Change]:
+        """Deletes a key of the topic, whose columns the table may no longer have."""
+        self._locate(lsn, txid, commit_us, snapshot, None)
+        try:
+            before = orjson.loads(key)
+        except orjson.JSONDecodeError:
+            before = None
+        return [(key, self._dumped("d", before, None), []), (key, None, [])]
+
+    def has_key(self, row: Row | None) -> bool:
+        """False if a column of the key was null, or outside the replica identity, at the change's time."""
+        return row is None or all(row[field.place] is not None for field in self._keys)
+
+    def key_if_any(self, row: Row | None) -> bytes | None:
+        try:
+            return self._key(row)
+        except Unwritable:
+            return None
+
+    def only_key(self, row: Row) -> Row:
+        places = {field.place for field in self._keys}
+        return [text if place in places else None for place, text in enumerate(row)]
+
+    def _locate(self, lsn: int, txid: int | None, commit_us: int, snapshot: str, last: int | None) -> None:
+        source = self._source
+        source["ts_ms"], source["ts_us"], source["ts_ns"] = commit_us // 1000, commit_us, commit_us * 1000
+        source["snapshot"], source["txId"], source["lsn"] = snapshot, txid, lsn
+        source["sequence"] = f'["{last}","{lsn}"]' if last else f'[null,"{lsn}"]'
+
     def _deletion(self, key: bytes | None, row: Row, headers: list[tuple[str, bytes | None]]) -> list[Change]:
         deletion = (key, self._value("d", row, None), headers)
         return [deletion] if key is None else [deletion, (key, None, headers)]
@@ -104,20 +145,29 @@ class Envelope:
     def _key(self, row: Row | None) -> bytes | None:
         if row is None or not self._keys:
             return None
-        for field in self._keys:
-            if not isinstance(row[field.place], str):  # A made-up key would change or delete another row.
-                raise Unwritable(
-                    f"a change of {self._table} lacks the key's column {field.name}:"
-                    " the table's REPLICA IDENTITY must include its primary key"
+        for field in self._keys:  # A made-up key would change or delete another row.
+            if isinstance(row[field.place], Damaged):
+                raise BadRow(f"the key's column {field.name} of {self.table} has bytes that are no text")
+            if not isinstance(row[field.place], str):
+                raise BadRow(
+                    f"a change of {self.table} lacks the key's column {field.name}",
+                    "give the table a new label in `resnapshot`",
                 )
         return orjson.dumps(self._converted(self._keys, row))
 
     def _value(self, op: str, before: Row | None, after: Row | None) -> bytes:
+        return self._dumped(
+            op,
+            None if before is None else self._converted(self._old, before),
+            None if after is None else self._converted(self._new, after),
+        )
+
+    def _dumped(self, op: str, before: object, after: object) -> bytes:
         now = time.time_ns()
         return orjson.dumps(
             {
-                "before": None if before is None else self._converted(self._old, before),
-                "after": None if after is None else self._converted(self._new, after),
+                "before": before,
+                "after": after,
                 "source": self._source,
                 "transaction": None,
                 "op": op,
@@ -137,4 +187,4 @@ class Envelope:
                 break  # Python's errors quote the value, so none may become the context of ours.
         else:
             return converted
-        raise Unwritable(f"a value in the column {name} of {self._table} does not have the form of its type")
+        raise BadRow(f"a value in the column {name} of {self.table} does not have the form of its type")

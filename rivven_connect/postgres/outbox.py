@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from threading import Event
 from time import monotonic
-from typing import Any
+from typing import NamedTuple
 
 import msgspec
-from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, TopicPartition
+from confluent_kafka.admin import OffsetSpec
 
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
-from rivven_client.topics import create_topic, partition_numbers
+from rivven_client.topics import create_topic, offsets_at, partition_numbers, topic_settings
 from rivven_connect.postgres.database import START_OVER
+from rivven_connect.postgres.envelope import Change
 from rivven_connect.postgres.settings import SourceStopped
 
 PATIENCE_S = 30
@@ -23,6 +26,12 @@ PATIENCE_S = 30
 UNSENT_BYTES_MAX = 16 << 20
 RECORD_OVERHEAD = 256
 """About what librdkafka needs for a record. It also keeps their number below the bound of its queue."""
+
+_BATCH_BYTES = 256 << 10
+_FRAME_BYTES = 90
+"""At most what a batch of one record needs beside the key, the value and the headers."""
+
+_SUSPECTS_MAX = 2000
 
 _POSITION_TOPIC = {"cleanup.policy": "compact", "segment.bytes": str(16 << 20)}
 _TOO_LARGE = ("MSG_SIZE_TOO_LARGE", "RECORD_LIST_TOO_LARGE")
@@ -40,6 +49,21 @@ class FollowedTable(msgspec.Struct):
     """The columns that `MaskField` names, by their numbers."""
     known: set[str] = set()
     """All names that the catalog has shown for its columns, since the table first had a masked one."""
+    topic: str = ""
+    membership: str = ""
+    """As `Database.membership` gave it."""
+    constraint: int = 0
+    """The OID of the primary key."""
+    leaves: dict[int, tuple[int, list[int]]] | None = None
+    """The file and the links of each `Leaf`. The file is 0 for a partition that only the stream has named."""
+    horizon: int = 0
+    """All transactions with lower ids had ended when `leaves` was read."""
+    truncated: list[int] = []
+    """The ids of the last transactions whose TRUNCATE the stream has brought."""
+    stale: str = ""
+    """Why the table needs a new snapshot."""
+    requests: list[str] = []
+    """The last labels in `resnapshot` that were followed."""
 
 
 class SourcePosition(msgspec.Struct):
@@ -57,6 +81,22 @@ class SourcePosition(msgspec.Struct):
     tables: dict[str, FollowedTable] = {}
     masked: list[str] = []
     """The fields of `MaskField`, also those whose columns have since been renamed or dropped."""
+    suspects: dict[str, list[str]] = {}
+    """The marks of refused rows, which the next run tries first: by table for a snapshot, else under ""."""
+
+
+class TableTopics(NamedTuple):
+    rows: str
+    skipped: str | None
+    """Where bad rows are recorded. Without it they stop the source."""
+
+
+class RowsRefused(SourceStopped):
+    """One of the rows with these marks cannot be written."""
+
+    def __init__(self, line: str, marks: list[str]) -> None:
+        super().__init__(line)
+        self.marks = [mark for mark in dict.fromkeys(marks) if mark][:_SUSPECTS_MAX]
 
 
 class StopRequested(Exception):
@@ -64,12 +104,15 @@ class StopRequested(Exception):
 
 
 class Outbox:
-    """One run of a source's producer. After any exception it is of no more use."""
+    """One run of a source's producer. After any exception but RowsRefused it is of no more use."""
 
     def __init__(self, name: str, connection: Connection, timeout_s: int, stop: Event) -> None:
         self._connection, self._stop = connection, stop
         self._id, self.topic = f"connect.{name}", f"connect.{name}.position"
         self._failure: tuple[KafkaError, str] | None = None
+        self._refused: list[str] = []
+        self._limits: dict[str, int] = {}
+        self._committed = b""
         self._unsent = 0
         self._began: float | None = None
         self._producer = connection.producer(
@@ -80,7 +123,7 @@ class Outbox:
                 "metadata.recovery.strategy": "none",
                 "partitioner": "murmur2_random",  # as Debezium's producer has it
                 "linger.ms": 10,
-                "batch.size": 256 << 10,
+                "batch.size": _BATCH_BYTES,
                 "message.max.bytes": 1_000_000_000,  # The topic's limit decides.
             }
         )
@@ -110,6 +153,8 @@ class Outbox:
                     raise
                 create_topic(self._connection, name, partitions, settings, validate_only=False)
         except ClientFailed as failure:
+            if "collid" in failure.reason and name != self.topic:
+                raise SourceStopped(f"{failure.reason}; give the table another topic in `topics`") from None
             if failure.kind in (FailureKind.DENIED, FailureKind.INVALID):
                 raise SourceStopped(
                     f"{failure.reason}; create the topic {name} and let the runner write to it, "
@@ -117,6 +162,18 @@ class Outbox:
                 ) from None
             if failure.kind is not FailureKind.EXISTS:
                 raise
+
+    def learn_limit(self, topic: str) -> bool:
+        """Whether the runner may ask for the topic's `max.message.bytes`. Else only a refusal tells."""
+        try:
+            self._limits[topic] = int(topic_settings(self._connection, topic)[1]["max.message.bytes"])
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.DENIED:
+                raise
+        return topic in self._limits
+
+    def fits(self, topic: str, records: list[Change]) -> bool:
+        return topic not in self._limits or max(map(_size, records)) <= self._limits[topic]
 
     def take_over(self) -> SourcePosition | None:
         """Fence the last run, and then read its position.
@@ -136,16 +193,21 @@ class Outbox:
         except msgspec.DecodeError:
             raise SourceStopped(f"{self.topic} holds no position that can be read; {START_OVER}") from None
 
-    def _last_position(self, start: int, end: int) -> bytes | None:
+    def _consumer(self, *, ends: bool = False) -> Consumer:
         settings = {
             "group.id": self._id,  # librdkafka demands one; nothing is committed.
             "enable.auto.commit": False,
             "isolation.level": "read_committed",
             "auto.offset.reset": "earliest",
             "fetch.wait.max.ms": 50,
+            "enable.partition.eof": ends,
+            "queued.max.messages.kbytes": 8192,
         }
+        return self._connection.consumer(settings)
+
+    def _last_position(self, start: int, end: int) -> bytes | None:
         stored, heard = None, monotonic()
-        with closing(self._connection.consumer(settings)) as consumer:
+        with closing(self._consumer()) as consumer:
             consumer.assign([TopicPartition(self.topic, 0, start)])
             while True:
                 self._check(heard)
@@ -160,49 +222,89 @@ class Outbox:
                     heard = monotonic()
                     stored = message.value() if message.key() == b"position" else stored
 
-    def send(self, topic: str, records: Iterable[tuple[bytes | None, bytes | None, Any]]) -> None:
-        """Add keys, values and headers to the transaction, which is begun if need be."""
+    def read(self, topic: str) -> Iterator[tuple[bytes | None, bytes | None, int]]:
+        """The key, value and partition of each committed record. No transaction of ours may be open."""
+        numbers = partition_numbers(self._connection, topic)
+        ends = offsets_at(self._connection, topic, numbers, OffsetSpec.latest())
+        if not (ends := {number: end for number, end in ends.items() if end}):
+            return
+        heard = monotonic()
+        with closing(self._consumer(ends=True)) as consumer:
+            consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in ends])
+            while ends:
+                self._check(heard)
+                for message in consumer.consume(1000, 0.05):
+                    number = message.partition() or 0
+                    if (error := message.error()) is None:
+                        yield message.key(), message.value(), number
+                        heard = monotonic()
+                    elif error.name() == "TOPIC_AUTHORIZATION_FAILED":
+                        raise from_kafka_error(error, f"reading {topic}")
+                    elif error.name() == "_PARTITION_EOF" and (message.offset() or 0) >= ends.get(number, 0):
+                        ends.pop(number, None)
+
+    def send(self, topic: str, records: list[Change], mark: str = "", partition: int = -1) -> None:
+        """Add records to the transaction, which is begun if need be."""
         if self._began is None:
             self._begin()
-        for key, value, headers in records:
+        # The topic's limit is one for batches, so a low one would refuse a batch of rows that each fit.
+        limit = self._limits.get(topic, _BATCH_BYTES)
+        room, answered = limit if limit < _BATCH_BYTES else UNSENT_BYTES_MAX, partial(self._answered, mark)
+        for record in records:
+            key, value, headers = record
+            if self._unsent + (size := _size(record) + RECORD_OVERHEAD) > room:
+                self.flush()
             try:
-                self._producer.produce(topic, value, key, on_delivery=self._answered, headers=headers or None)
+                self._producer.produce(topic, value, key, partition, answered, headers=list(headers) or None)
             except KafkaException as error:
                 self._producer.poll(0)
                 self._failure = self._failure or (error.args[0], topic)
                 self._check(monotonic())
-            self._unsent += len(value or b"") + len(key or b"") + RECORD_OVERHEAD
-        if self._unsent > UNSENT_BYTES_MAX:
-            self._flush()
+            self._unsent += size
 
     def commit(self, position: SourcePosition) -> None:
         """Make the records and the position visible together."""
         if self._began is None:
             self._begin()
-        self._flush()  # A record that was refused says why, before its consequences do.
-        self._producer.produce(self.topic, msgspec.json.encode(position), b"position", 0, self._answered)
+        self.flush()  # A record that was refused says why, before its consequences do.
+        encoded = msgspec.json.encode(position)
+        self._producer.produce(self.topic, encoded, b"position", 0, partial(self._answered, ""))
         self._commit()
+        self._committed = encoded
 
-    def abort(self) -> None:
-        """Undo the records of the transaction."""
-        self._flush()
-        self._wait(self._producer.abort_transaction)
-        self._began = None
+    def abort(self) -> SourcePosition:
+        """Undo the records of the transaction. Returns the position that was committed last."""
+        if self._began is not None:
+            self._wait(self._abort)
+        self._began, self._unsent = None, 0
+        return msgspec.json.decode(self._committed, type=SourcePosition)
+
+    def _abort(self, wait_s: float) -> None:
+        try:
+            self._producer.abort_transaction(wait_s)
+        finally:
+            self._producer.poll(0)
+            self._failure, self._refused = None, []
 
     def _begin(self) -> None:
         self._producer.begin_transaction()
         self._began = monotonic()
 
     def _commit(self) -> None:
-        self._flush()
+        self.flush()
         self._wait(self._producer.commit_transaction)
         self._began = None
 
-    def _answered(self, error: KafkaError | None, message: Message) -> None:
-        if error is not None and (self._failure is None or error.name() in (*_TOO_LARGE, *_REFUSED)):
+    def _answered(self, mark: str, error: KafkaError | None, message: Message) -> None:
+        if error is None:
+            return
+        if refused := error.name() in (*_TOO_LARGE, *_REFUSED):
+            self._refused.append(mark)
+        if refused or self._failure is None:
             self._failure = error, message.topic() or ""
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Wait until the broker has answered for all records."""
         heard, before = monotonic(), len(self._producer)
         while left := self._producer.flush(0.1):
             if left < before:  # A quota may make it slow.
@@ -228,12 +330,14 @@ class Outbox:
         if self._failure is not None:
             error, topic = self._failure
             if error.name() in _TOO_LARGE:
-                raise SourceStopped(
-                    f"a row is too large for {topic}; raise the topic's max.message.bytes, and the source "
-                    "goes on with that row"
+                raise RowsRefused(
+                    f"a row is too large for {topic}; raise the topic's max.message.bytes, or add its table "
+                    "to `skip_bad_rows`",
+                    self._refused,
                 )
             if error.name() in _REFUSED:
-                raise SourceStopped(f"{topic} refuses a record: {error.str()}; see its rules and settings")
+                line = f"{topic} refuses a record: {error.str()}; see its rules and settings"
+                raise RowsRefused(line, self._refused)
             raise from_kafka_error(error, topic)
         if self._stop.is_set():
             raise StopRequested
@@ -241,3 +345,9 @@ class Outbox:
             raise refusal
         if monotonic() - heard > PATIENCE_S:
             raise Unavailable(f"no answer in {PATIENCE_S} s", FailureKind.UNREACHABLE)
+
+
+def _size(record: Change) -> int:
+    key, value, headers = record
+    size = _FRAME_BYTES + len(key or b"") + len(value or b"")
+    return size + sum(len(name) + len(text or b"") + 8 for name, text in headers) if headers else size

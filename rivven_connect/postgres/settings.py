@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
+from rivven_connect.postgres.names import NAME_BYTES_MAX, is_pattern, matches
 from rivven_keys.secret_reference import SecretReference
-
-IDENTIFIER = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,254}")
-NAME_BYTES_MAX = 63
-"""PostgreSQL cuts longer names short, so that they could name something else."""
 
 
 class SourceStopped(Exception):
     """The source cannot go on until an operator acts. The text is one line that says how."""
+
+    def __init__(self, line: str) -> None:
+        super().__init__(line.replace("\n", "\\n").replace("\r", "\\r"))  # A table's name may have these.
 
 
 class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
@@ -43,11 +43,15 @@ class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
     port: Annotated[int, Meta(ge=1, le=65535)] = 5432
     password: SecretReference | None = None
     tls: PostgresTls = PostgresTls()
+    exclude_tables: tuple[str, ...] = ()
     topic_prefix: str | None = None
+    topics: dict[str, str] = {}
     slot: str | None = None
     publication: str | None = None
     snapshot: Literal["initial", "chunked", "never"] = "initial"
+    resnapshot: dict[str, Any] = {}
     skip_truncates: bool = False
+    skip_bad_rows: tuple[str, ...] = ()
     transaction_timeout_secs: Annotated[int, Meta(ge=2, le=86_400)] = 600
 
     def __post_init__(self) -> None:
@@ -57,26 +61,31 @@ class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError("host must be one name or address; a socket's directory needs tls.mode: disable")
         if not self.database or not self.user:
             raise ValueError("database and user must not be empty")
-        for table in self.qualified_tables:
-            for part in table.split(".", 1):
-                check_identifier(part, "tables")
-        if self.publication is not None:
-            check_identifier(self.publication, "publication")
+        for key in ("tables", "exclude_tables", "skip_bad_rows", "resnapshot", "topics"):
+            try:
+                patterns = [table for table in getattr(self, key) if is_pattern(table)]
+            except ValueError as error:
+                raise ValueError(f"{key}: {error}") from None
+            if patterns and key == "topics":
+                raise ValueError("topics takes names of tables, and no patterns")
+        if not all(re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", topic) for topic in self.topics.values()):
+            raise ValueError("topics must be 1 to 249 letters, digits, dots, hyphens and underscores")
+        if self.publication is not None and (
+            "\0" in self.publication or not 0 < len(self.publication.encode()) <= NAME_BYTES_MAX
+        ):
+            raise ValueError(f"publication must be a name of 1 to {NAME_BYTES_MAX} bytes")
         if self.slot is not None and not re.fullmatch(r"[a-z0-9_]{1,63}", self.slot):
             raise ValueError("slot must be 1 to 63 small letters, digits and underscores")
         if self.topic_prefix is not None and not re.fullmatch(r"[a-zA-Z0-9._-]{1,120}", self.topic_prefix):
             raise ValueError("topic_prefix must be 1 to 120 letters, digits, dots, hyphens and underscores")
 
-    @property
-    def qualified_tables(self) -> list[str]:
-        """Each table once, as SCHEMA.TABLE."""
-        return list(dict.fromkeys(table if "." in table else f"public.{table}" for table in self.tables))
+    def request_for(self, table: str) -> str | None:
+        """The table's label in `resnapshot`: that of the first entry which selects it."""
+        return next((str(label) for entry, label in self.resnapshot.items() if matches([entry], table)), None)
 
+    def slot_of(self, source: str) -> str:
+        plain = "".join(letter if letter.isascii() and letter.isalnum() else "_" for letter in source.lower())
+        return self.slot or f"rivven_{plain}"[:NAME_BYTES_MAX]
 
-def check_identifier(name: str, where: str) -> None:
-    """Raise ValueError unless the whole name is a plain identifier."""
-    if not IDENTIFIER.fullmatch(name) or len(name) > NAME_BYTES_MAX:
-        raise ValueError(
-            f"{where}: {name!r} is no identifier: it takes up to {NAME_BYTES_MAX} letters, digits and "
-            "underscores, and begins with no digit"
-        )
+    def publication_of(self, source: str) -> str:
+        return self.publication or self.slot_of(source)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from contextlib import closing
 from hashlib import sha256
 from threading import Event
@@ -16,10 +15,11 @@ from rivven.telemetry.logs import get_logger
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, from_kafka_error
 from rivven_connect.masking import Unwritable
-from rivven_connect.postgres.capture import Capture, slot_of
+from rivven_connect.postgres.capture import Capture, NewRunNeeded
 from rivven_connect.postgres.database import START_OVER, Database
 from rivven_connect.postgres.outbox import Outbox, StopRequested
 from rivven_connect.postgres.settings import SourceStopped
+from rivven_connect.postgres.status import SourceStatus
 from rivven_connect.postgres.stream import StreamEnded
 
 if TYPE_CHECKING:
@@ -27,8 +27,9 @@ if TYPE_CHECKING:
 
 PAUSE_S, PAUSE_S_MAX = 0.25, 5.0
 
-_PASSING = ("08", "40", "53", "57", "55006", "55P03")
-"""SQLSTATEs of lost connections, deadlocks, lack of resources, shutdowns, and things that are in use."""
+_PASSING = ("08", "40", "53", "57", "55006", "55P03", "42P01")
+"""SQLSTATEs of lost connections, deadlocks, lack of resources, shutdowns, things that are in use, and a table
+that was dropped a moment ago."""
 
 _REFUSED = re.compile(
     r"authentication failed|no password|pg_hba|certificate|support SSL|not exist|permission|walsender"
@@ -38,44 +39,53 @@ _REFUSED = re.compile(
 _log = get_logger("rivven.connect")
 
 
-def run(name: str, source: SourceEntry, connection: Connection, stop: Event) -> None:
-    """Return when `stop` is set. Raises SourceStopped."""
+def run(
+    name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus | None = None
+) -> None:
+    """Return when `stop` is set, and keep `status` up to date until then. Raises SourceStopped."""
+    status = status or SourceStatus()
+    try:
+        _run(name, source, connection, stop, status)
+    except (SourceStopped, Unwritable) as error:
+        status.enter("stopped", str(stopped := SourceStopped(str(error))))
+        raise stopped from None
+
+
+def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus) -> None:
     pause_s, told = PAUSE_S, ""
-
-    def prepared() -> None:
-        nonlocal pause_s, told
-        pause_s, told = PAUSE_S, ""
-
     while not stop.is_set():
         try:
             connection.refresh()
-            _capture(name, source, connection, stop, prepared)
+            _capture(name, source, connection, stop, status)
         except StopRequested:
             return
-        except Unwritable as error:
-            raise SourceStopped(str(error)) from None
+        except NewRunNeeded:
+            pause_s = PAUSE_S
         except (psycopg2.Error, KafkaException, ClientFailed) as error:
+            if status.state == "streaming":
+                pause_s, told = PAUSE_S, ""
             if (reason := _outage(error)) != told:
                 told = reason
                 _log.warning(f"the source tries again: {reason}")
+            status.enter("retrying", reason)
         stop.wait(pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 def _capture(
-    name: str, source: SourceEntry, connection: Connection, stop: Event, prepared: Callable[[], None]
+    name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus
 ) -> None:
     settings = source.config
     with closing(Database(settings, replication=True)) as replication:
         # The lock keeps two runners from fencing each other in turns. Exactly once rests on the fence alone.
-        lock = int.from_bytes(sha256(f"{name} {slot_of(name, settings)}".encode()).digest()[:7])
-        waiting = False
+        lock = int.from_bytes(sha256(f"{name} {settings.slot_of(name)}".encode()).digest()[:7])
         while not replication.ask("select pg_try_advisory_lock(%s)", lock)[0][0]:
-            if not waiting:
+            if status.state != "standby":
                 _log.info("the source stands by: another runner has it")
-            waiting = True
+            status.enter("standby", waits_for="another runner, which has the source")
             if stop.wait(1):
                 return
+        status.enter("starting")
         with (
             closing(Database(settings)) as catalog,
             closing(Outbox(name, connection, settings.transaction_timeout_secs, stop)) as outbox,
@@ -88,9 +98,9 @@ def _capture(
                 catalog=catalog,
                 outbox=outbox,
                 stop=stop,
+                status=status,
             )
             capture.prepare()
-            prepared()
             capture.stream()
 
 

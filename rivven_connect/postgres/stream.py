@@ -15,8 +15,9 @@ from typing import Any
 import psycopg2
 from psycopg2 import _psycopg
 
-from rivven_connect.postgres.database import Database
-from rivven_connect.postgres.values import UNCHANGED, Column
+from rivven_connect.postgres.database import Database, decoded
+from rivven_connect.postgres.names import quoted
+from rivven_connect.postgres.values import UNCHANGED, Column, Type
 
 EPOCH_US = 946_684_800_000_000
 """PostgreSQL counts time from the year 2000."""
@@ -53,9 +54,13 @@ class ChangeStream:
 
     def __init__(self, database: Database, slot: str, publication: str, lsn: int) -> None:
         self._connection = database.connection
-        options = {"proto_version": "1", "publication_names": f'"{publication}"'}
+        database.ask(f"set client_encoding = '{database.encoding}'")
+        names = quoted(publication).replace("'", "''")
+        start = f"START_REPLICATION SLOT {quoted(slot)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}"
         self._cursor = self._connection.cursor()
-        self._cursor.start_replication(slot, start_lsn=lsn, options=options)
+        self._cursor.start_replication_expert(
+            f"{start} (proto_version '1', publication_names '{names}')".encode(database.codec)
+        )
         self._pointer = self._connection.pgconn_ptr
         self._buffer = c_void_p()
 
@@ -90,7 +95,12 @@ class ChangeStream:
         return StreamEnded(message.decode(errors="replace"), state.decode())
 
 
-def relation_of(data: bytes, at: int) -> tuple[bytes, list[Column]]:
+def type_of(data: bytes, at: int) -> Type:
+    """The built-in type on which a type rests, if there is one. `at` is behind the type's OID."""
+    return Type() if data[at] else Type(data[at + 1 : -1].decode())
+
+
+def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
     """The letter of the replica identity, and the columns. `at` is behind the table's OID."""
     at = data.index(0, data.index(0, at) + 1) + 1
     identity, count = struct.unpack_from(">cH", data, at)
@@ -99,29 +109,30 @@ def relation_of(data: bytes, at: int) -> tuple[bytes, list[Column]]:
     for _ in range(count):
         end = data.index(0, at + 1)
         type_oid, modifier = struct.unpack_from(">Ii", data, end + 1)
-        columns.append(Column(data[at + 1 : end].decode(), type_oid, modifier, identity=bool(data[at] & 1)))
+        name = decoded(data[at + 1 : end], codec)
+        columns.append(Column(name, type_oid, modifier, identity=bool(data[at] & 1)))
         at = end + 9
     return identity, columns
 
 
-def rows_of(data: bytes, at: int) -> tuple[list[Any] | None, list[Any] | None]:
+def rows_of(data: bytes, at: int, codec: str) -> tuple[list[Any] | None, list[Any] | None]:
     """The old and the new row of a change, where it has them. `at` is behind the table's OID."""
     before = after = None
     if data[at] in b"KO":
-        before, at = _row(data, at + 1)
+        before, at = _row(data, at + 1, codec)
     if at < len(data):
-        after, _ = _row(data, at + 1)
+        after, _ = _row(data, at + 1, codec)
     return before, after
 
 
-def _row(data: bytes, at: int) -> tuple[list[Any], int]:
+def _row(data: bytes, at: int, codec: str) -> tuple[list[Any], int]:
     row: list[Any] = []
     count = data[at] << 8 | data[at + 1]
     at += 2
     for _ in range(count):
         if data[at] == _TEXT:
             end = at + 5 + _length(data, at + 1)[0]
-            row.append(data[at + 5 : end].decode())
+            row.append(decoded(data[at + 5 : end], codec))
             at = end
         else:
             row.append(None if data[at] == _NULL else UNCHANGED)

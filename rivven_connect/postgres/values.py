@@ -59,6 +59,12 @@ class Column(NamedTuple):
     nullable: bool = True
     identity: bool = False
     """Whether PostgreSQL sends it in old rows."""
+    left_out: bool = False
+    """Whether it is a generated column that the stream has and records do not."""
+
+
+class Damaged(str):
+    """A text in which U+FFFD stands for bytes without a meaning. Two different keys could become equal."""
 
 
 class Type(NamedTuple):

@@ -1,4 +1,4 @@
-"""A real PostgreSQL from Debian's package, on a free port of loopback and in a directory of its own."""
+"""A real PostgreSQL from Debian or conda-forge, on a free port of loopback and in a directory of its own."""
 
 import itertools
 import os
@@ -13,6 +13,7 @@ from pathlib import Path
 import psycopg2
 import pytest
 
+from tests.deployment.programs import CACHE, installed
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_port
 from tests.shipped.waiting import until, until_served
@@ -44,11 +45,16 @@ def programs():
     return found[-1].parent
 
 
+def programs_of_18():
+    """The server does not run as root, and no other user may enter root's home."""
+    return installed("postgresql", Path("/var/cache/rivven-tests") if os.geteuid() == 0 else CACHE) / "bin"
+
+
 class Postgres:
     """With `tls` it has a certificate for localhost from `pki.ca`. It takes plain connections too."""
 
-    def __init__(self, *, tls=False, **settings):
-        self._programs = programs()
+    def __init__(self, *, tls=False, version_18=False, **settings):
+        self._programs = programs_of_18() if version_18 else programs()
         # PostgreSQL refuses to run as root, and no other user may enter pytest's directories.
         self.directory = Path(tempfile.mkdtemp(prefix="rivven-postgres-"))
         self.data, self.log = self.directory / "data", self.directory / "log"

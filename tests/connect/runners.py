@@ -19,9 +19,9 @@ from tests.shipped.waiting import until
 class Runner:
     """`keys` are those of connect.yaml. It logs in as the administrator, or with `account`."""
 
-    def __init__(self, broker, directory, *, account=None, env=None, **keys):
+    def __init__(self, broker, directory, *, account=None, env=None, program=RIVVEN, **keys):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.directory = directory
+        self.directory, self.program = directory, program
         self.config = directory / "connect.yaml"
         self.config.write_text(json.dumps(keys, indent=2))
         self.login = broker.connection(account=account).librdkafka_file(directory / "client.properties")
@@ -32,7 +32,7 @@ class Runner:
         self.process = None
 
     def start(self):
-        command = [RIVVEN, "connect", "--config", self.config, "--command-config", self.login]
+        command = [self.program, "connect", "--config", self.config, "--command-config", self.login]
         with self.log.open("ab") as log:
             self.process = spawn(command, log, cwd=self.directory, env=self.env)
         return self

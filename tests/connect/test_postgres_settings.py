@@ -2,29 +2,46 @@
 
 import pytest
 
+from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of
 from rivven_connect.postgres.settings import PostgresSettings, PostgresTls
 
 LEAST = {"host": "db.example.com", "database": "shop", "user": "rivven", "tables": ("orders",)}
 
 
 def test_tls_is_verified_and_tables_are_public_by_default():
-    settings = PostgresSettings(**LEAST | {"tables": ("orders", "public.orders", "Sales.Lines")})
-    assert settings.tls.mode == "verify-full"
-    assert settings.qualified_tables == ["public.orders", "Sales.Lines"]
+    assert PostgresSettings(**LEAST).tls.mode == "verify-full"
+    assert parts_of("orders") == parts_of('"public"."orders"') == ("public", "orders")
 
 
-@pytest.mark.parametrize(
-    "name", ['a"; drop table b; --', "orders\n", "a.b.c", "a.", "1a", "größe", "a" * 64, ""]
-)
-def test_a_name_must_be_an_identifier_as_a_whole(name):
-    for wrong in ({"tables": (name,)}, {"publication": name}):
-        with pytest.raises(ValueError, match="is no identifier"):
-            PostgresSettings(**LEAST | wrong)
+@pytest.mark.parametrize("part", ['a"; drop table b; --', "orders\n", "a.b", "1 a", "größe", "*", "%s{}"])
+def test_any_name_can_be_written_and_matches_only_itself(part):
+    name = name_of(part, part)
+    assert parts_of(name) == (part, part)
+    assert not is_pattern(name)
+    assert matches([name], name)
+    assert matches(["*.*"], name)
+    assert not matches([name, "*"], name_of(part, "other"))
+
+
+def test_a_pattern_matches_within_one_part():
+    assert matches(["sales.order?_*"], "sales.orders_2026")
+    assert not matches(["sales*.s", "sales.[a-z]*", "Sales.*"], "sales.orders")
+
+
+@pytest.mark.parametrize("name", ['a"b', "a.b.c", "a.", '""', "a\0", "a" * 64, ""])
+@pytest.mark.parametrize("key", ["tables", "exclude_tables"])
+def test_a_name_that_postgresql_cannot_have_is_refused(name, key):
+    with pytest.raises(ValueError, match=f"{key}: .* is no name of a table"):
+        PostgresSettings(**LEAST | {key: (name,)})
 
 
 @pytest.mark.parametrize(
     "wrong",
-    [{"host": "/run/postgresql"}, {"host": "a,b"}, {"host": ""}, {"slot": "A"}, {"topic_prefix": "a b"}],
+    [
+        *({"host": host} for host in ("/run/postgresql", "a,b", "")),
+        *({"slot": "A"}, {"topic_prefix": "a b"}, {"publication": "ö" * 32}),
+        *({"topics": {"a*": "a"}}, {"topics": {"a": "a b"}}),
+    ],
 )
 def test_what_would_mean_something_else_is_refused(wrong):
     with pytest.raises(ValueError, match=next(iter(wrong))):

@@ -4,23 +4,19 @@ import os
 import shutil
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from threading import Event
+from contextlib import closing
 
 import pytest
 
-from rivven_client.connection import Connection
-from rivven_client.profile import Profile
 from rivven_client.topics import alter_topic, create_topic, delete_topic
-from rivven_connect.config import SourceEntry, section
+from rivven_connect.config import section
 from rivven_connect.postgres import capture
 from rivven_connect.postgres.database import Database, lsn_of
 from rivven_connect.postgres.outbox import Outbox
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
-from rivven_connect.postgres.source import run
 from tests.connect.changes import Changes, brief
 from tests.connect.postgres import PASSWORD, Postgres
+from tests.connect.shop import ORDERS, Shop, line_of
 from tests.shipped.authority import Authority
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
@@ -30,7 +26,6 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
-ORDERS = "create table orders (id int primary key, note text)"
 CONFIRMED = "select confirmed_flush_lsn from pg_replication_slots where slot_name = %s"
 
 
@@ -45,76 +40,6 @@ def broker(tmp_path_factory):
     settings = {"auto.create.topics.enable": False, "num.partitions": 1}
     with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
         yield started
-
-
-class Shop:
-    """A database, and the source that has its name."""
-
-    def __init__(self, postgres, broker, options=""):
-        self.postgres, self.broker = postgres, broker
-        self.name = postgres.new_database(options)
-        self.slot = f"rivven_{self.name}"
-        self.sql(ORDERS)
-
-    def sql(self, statement, *parameters):
-        return self.postgres.execute(statement, parameters or None, database=self.name)
-
-    def connection(self, account=None):
-        return Connection(Profile("test", self.broker.connection(account=account).librdkafka()))
-
-    def changes(self, table="orders"):
-        return Changes(self.broker, f"{self.name}.public.{table}")
-
-    @contextmanager
-    def running(self, *tables, transforms=(), account=None, **more):
-        config = self.postgres.source_config(self.name, tables or ["orders"]) | more
-        block = {"connector": "postgres-cdc", "config": config, "transforms": list(transforms)}
-        stop = Event()
-        with ThreadPoolExecutor(1) as pool:
-            self.source = pool.submit(
-                run, self.name, section(block, SourceEntry), self.connection(account), stop
-            )
-            try:
-                yield self.source
-            finally:
-                stop.set()
-
-    @contextmanager
-    def streaming(self, *tables, **more):
-        with self.running(*tables, **more) as source:
-            active = (
-                "select 1 from pg_replication_slots s join pg_stat_replication r on r.pid = s.active_pid "
-            )
-            active += "where slot_name = %s and state <> 'startup'"
-            until(lambda: source.result() if source.done() else self.sql(active, self.slot))
-            yield source
-        self.released()
-
-    def released(self):
-        mine = "select 1 from pg_stat_activity where datname = %s and application_name = 'rivven-connect'"
-        until(lambda: not self.sql(mine, self.name))
-
-    def stream(self, *tables, **more):
-        """Let the source start, and take its snapshots."""
-        with self.streaming(*tables, **more):
-            pass
-
-    def refusal(self, *tables, **more):
-        with self.running(*tables, **more) as source:
-            return line_of(source)
-
-    def read(self, number, table="orders"):
-        """All records, up to the row with this id."""
-        with self.changes(table) as changes:
-            return changes.until(number, lambda: self.source.done() and self.source.exception())
-
-
-def line_of(source):
-    stopped = source.exception(120)
-    assert isinstance(stopped, SourceStopped), repr(stopped)
-    assert "\n" not in str(stopped)
-    assert PASSWORD not in str(stopped)
-    return str(stopped)
 
 
 @pytest.fixture
@@ -400,7 +325,7 @@ def test_a_publication_that_lacks_changes_stops_the_source(shop):
     shop.sql("alter publication theirs set table orders")
     shop.stream(publication="theirs")
     shop.sql("alter publication theirs drop table orders")
-    assert "changes are missing" in shop.refusal(publication="theirs")
+    assert "the publication theirs lacks changes of public.orders" in shop.refusal(publication="theirs")
 
 
 @pytest.mark.nightly
@@ -488,22 +413,12 @@ def test_a_client_certificate_and_a_prefix(broker, tmp_path):
 
 
 @pytest.mark.nightly
-def test_bytes_that_are_no_text_stop_the_source(postgres, broker):
-    shop = Shop(postgres, broker, "encoding 'SQL_ASCII' template template0")
-    with shop.streaming() as source:
-        shop.sql("insert into orders values (1, convert_from('\\xff', 'SQL_ASCII'))")
-        assert "invalid byte sequence" in line_of(source)
-        assert "to start over" in line_of(source)
-
-
-@pytest.mark.nightly
 def test_a_policy_on_rows_stops_the_snapshot(shop):
     shop.sql(f"create user {shop.name} replication password %s", PASSWORD)
-    shop.sql(f"grant select on orders to {shop.name}")
+    shop.follow_advice("may not read public.orders", user=shop.name, publication="theirs")
     shop.sql(shop.refusal(user=shop.name, publication="theirs").partition("owner run: ")[2])
     shop.sql("alter table orders enable row level security; insert into orders values (1)")
-    assert "row-level security" in shop.refusal(user=shop.name, publication="theirs")
-    shop.sql(f"alter user {shop.name} bypassrls")
+    shop.follow_advice("row-level security", user=shop.name, publication="theirs")
     with shop.streaming(user=shop.name, publication="theirs"):
         assert len(shop.read(1)) == 1
 

@@ -21,6 +21,7 @@ SOURCES = {
     "shellcheck": ("shellcheck", None),
     "kustomize": ("kustomize=5.8.1", "sigs.k8s.io/kustomize/kustomize/v5@v5.6.0"),
     "weed": ("seaweedfs=4.18", None),
+    "postgresql": ("postgresql=18.6", None),
     "helm": ("kubernetes-helm=4.2.0", None),
 }
 
@@ -39,15 +40,20 @@ def required(name):
 def program(name):
     if found := shutil.which(name):
         return found
-    folder = CACHE / (name if name in SOURCES else "prometheus")
-    CACHE.mkdir(parents=True, exist_ok=True)
+    return next(installed(name if name in SOURCES else "prometheus").glob(f"**/bin/{name}"))
+
+
+def installed(name, cache=CACHE):
+    """The folder of a package."""
+    folder = cache / name
+    cache.mkdir(parents=True, exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
             _install(folder)
             (folder / "complete").touch()
-    return next(folder.glob(f"**/bin/{name}"))
+    return folder
 
 
 def _install(folder):

@@ -1,0 +1,153 @@
+"""Whether a source can follow its tables without harming the database. Nothing here changes the database."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from rivven_connect.masking import Masking
+from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.envelope import topic_of
+from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of, quoted
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+
+
+class Findings(NamedTuple):
+    """What a source would follow, and what it would change in the database for that."""
+
+    tables: list[SourceTable]
+    topics: dict[str, str]
+    """By the table's name."""
+    has_publication: bool
+    sets_options: bool
+    """Whether the source would alter the publication's options."""
+    sets_tables: bool
+    """Whether the source would create the publication, or alter its tables."""
+    warnings: list[str]
+
+
+def check_database(name: str, settings: PostgresSettings, masking: Masking, database: Database) -> Findings:
+    """Raises SourceStopped with advice, or psycopg2.Error. It needs neither the broker nor the position."""
+    _check_server(database)
+    names, warnings = _chosen(settings, database)
+    tables = [database.table(each) for each in names]
+    for table in tables:
+        _check_relatives(table, names, settings)
+        if settings.snapshot != "never":
+            database.check_readable(table)
+        if table.partitioned and not table.key:
+            warnings.append(
+                f"{table.name} has no primary key: give each new partition REPLICA IDENTITY FULL, or "
+                "PostgreSQL refuses UPDATE and DELETE on it"
+            )
+    for key in ("resnapshot", "skip_bad_rows"):
+        warnings += [
+            f"{entry} in `{key}` is none of the source's tables"
+            for entry in getattr(settings, key)
+            if not any(matches([entry], each) for each in names)
+        ]
+    if unknown := masking.unknown_fields(column.name for table in tables for column in table.columns):
+        raise SourceStopped(f"MaskField names {', '.join(unknown)}, which no table has; correct `fields`")
+    topics = _topics(name, settings, names)
+    return Findings(tables, topics, *_check_publication(name, settings, tables, database), warnings)
+
+
+def _check_server(database: Database) -> None:
+    if database.version < 13:
+        raise SourceStopped("the source needs PostgreSQL 13 or newer")
+    if database.ask("show wal_level")[0][0] != "logical":
+        raise SourceStopped("wal_level is not logical; set it, and restart the database")
+
+
+def _chosen(settings: PostgresSettings, database: Database) -> tuple[list[str], list[str]]:
+    """The names of the tables, and warnings."""
+    names, warnings = [], []
+    everything = database.table_names() if any(map(is_pattern, settings.tables)) else []
+    for entry in settings.tables:
+        if not is_pattern(entry):
+            names.append(name_of(*parts_of(entry)))
+        elif found := [each for each in everything if matches([entry], each)]:
+            names += [each for each in found if not matches(settings.exclude_tables, each)]
+        else:
+            warnings.append(f"the pattern {entry} in `tables` matches no table")
+    if not names:
+        raise SourceStopped("no table matches `tables`; names are case sensitive")
+    return list(dict.fromkeys(names)), warnings
+
+
+def _check_relatives(table: SourceTable, names: Collection[str], settings: PostgresSettings) -> None:
+    for child in table.children:
+        if child not in names and not matches(settings.exclude_tables, child):
+            raise SourceStopped(
+                f"{child} inherits from {table.name}, whose topic would lack its rows; add it to `tables` "
+                "for a topic of its own, or to `exclude_tables`"
+            )
+    for ancestor in table.ancestors:
+        if ancestor in names:
+            raise SourceStopped(
+                f"{table.name} is a partition of {ancestor}, whose topic gets its changes; take one of them "
+                "out of `tables`"
+            )
+
+
+def _topics(name: str, settings: PostgresSettings, names: list[str]) -> dict[str, str]:
+    given = {name_of(*parts_of(table)): topic for table, topic in settings.topics.items()}
+    for table in given.keys() - names:
+        raise SourceStopped(f"`topics` names {table}, which the source does not follow; take it out")
+    prefix = settings.topic_prefix or name
+    topics = {table: given.get(table) or topic_of(prefix, *parts_of(table)) for table in names}
+    own = (f"{prefix}.skipped", f"connect.{name}.position")
+    owners = {topic.replace(".", "_"): "the source itself" for topic in own}
+    for table, topic in topics.items():
+        # The broker, like Kafka, takes no two names that differ only in dots and underscores.
+        if (other := owners.setdefault(topic.replace(".", "_"), table)) != table:
+            raise SourceStopped(
+                f"the topic {topic} of {table} collides with that of {other}; give {table} another topic "
+                "in `topics`"
+            )
+    return topics
+
+
+def _check_publication(
+    name: str, settings: PostgresSettings, tables: list[SourceTable], database: Database
+) -> tuple[bool, bool, bool]:
+    """Whether the publication exists, and whether the source sets its options and its tables."""
+    publication, own = settings.publication_of(name), settings.publication is None
+    found = database.publication(publication)
+    if found is None:
+        if not database.may_publish(tables, create=True):
+            raise _not_allowed(database.publishing(publication, tables, exists=False))
+        return False, False, True
+    lacking = [
+        table
+        for table in tables
+        if not found.publishes(truncates=not settings.skip_truncates)
+        or (table.partitioned and not found.via_root)
+        or (table.generated_identity and not found.generated)
+    ]
+    if lacking and not (own and found.owned):
+        raise SourceStopped(
+            f"the publication {publication} lacks changes of {lacking[0].name}; let its owner run: "
+            + database.setting_options(publication)
+        )
+    # Without generated columns, a later migration could make the application's UPDATE fail.
+    sets_options = bool(lacking) or (own and found.owned and database.version >= 18 and not found.generated)
+    published = database.published(publication, truncates=False) or {}
+    missing = [table for table in tables if not published.get(table.name)]
+    if missing and not own:
+        table, alter = missing[0], f"alter publication {quoted(publication)}"
+        if root := next((each for each in table.ancestors if each in published), None):
+            raise SourceStopped(f"the publication {publication} has {table.name} within {root}; follow that")
+        drop = f"{alter} drop table {table.sql}; " if table.name in published else ""
+        raise SourceStopped(
+            f"the publication {publication} lacks changes of {table.name}; let its owner run: "
+            f"{drop}{alter} add table {table.sql}"
+        )
+    sets_tables = own and (bool(missing) or len(published) != len(tables))
+    if sets_tables and not (found.owned and database.may_publish(tables, create=False)):
+        raise _not_allowed(database.publishing(publication, tables, exists=True))
+    return True, sets_options, sets_tables
+
+
+def _not_allowed(statement: str) -> SourceStopped:
+    return SourceStopped(f"the user may not publish; let the tables' owner run: {statement}")

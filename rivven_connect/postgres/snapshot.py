@@ -1,0 +1,149 @@
+"""Reads tables as they were at one place of the database's log, and makes their topics equal to them."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
+from threading import Event
+from time import time_ns
+from typing import Any, TypeVar
+
+import orjson
+
+from rivven.telemetry.logs import get_logger
+from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.outbox import Outbox, StopRequested
+from rivven_connect.postgres.settings import PostgresSettings
+from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
+from rivven_connect.postgres.stream import StreamEnded
+from rivven_connect.postgres.writer import TableWriter
+
+Result = TypeVar("Result")
+
+_log = get_logger("rivven.connect")
+
+
+class Waiting:
+    """Runs statements that can wait for other transactions, and says for which."""
+
+    def __init__(self, catalog: Database, status: SourceStatus, stop: Event) -> None:
+        self._catalog, self._status, self._stop = catalog, status, stop
+
+    def run(self, purpose: str, database: Database, statement: Callable[[], Result]) -> Result:
+        """`statement` uses `database`, which is not the catalog's connection."""
+        pid = database.connection.get_backend_pid()
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(statement)
+            try:
+                while not wait([running], 1).done:
+                    if self._stop.is_set():
+                        raise StopRequested
+                    if (blocker := self._catalog.blocker_of(pid)) and blocker != self._status.waits_for:
+                        self._status.waits_for = blocker
+                        _log.warning(f"the source waits for {blocker} to end, before it can {purpose}")
+            except BaseException:
+                database.connection.cancel()
+                raise
+            finally:
+                self._status.waits_for = None
+        return running.result()
+
+
+class Snapshot:
+    """It has all transactions that commit before `lsn`. Until it is closed, its tables cannot be altered."""
+
+    def __init__(self, settings: PostgresSettings, outbox: Outbox, stop: Event) -> None:
+        self._settings, self._outbox, self._stop = settings, outbox, stop
+        self._reader = Database(settings)
+        self.lsn = 0
+        self._origin: tuple[Any, ...] = ()
+
+    def close(self) -> None:
+        self._reader.close()
+
+    def begin(self, tables: Sequence[SourceTable], catalog: Database, waiting: Waiting) -> None:
+        reader = self._reader
+        with closing(Database(self._settings, replication=True)) as exporter:
+            slot = f"rivven_snapshot_{exporter.connection.get_backend_pid()}"
+            self.lsn, name = waiting.run(
+                "take a snapshot", exporter, lambda: exporter.create_slot(slot, for_snapshot=True)
+            )
+            reader.ask("begin isolation level repeatable read, read only")
+            reader.ask("set transaction snapshot %s", name)
+        lock = f"lock {', '.join(table.sql for table in tables)} in access share mode"
+        waiting.run("lock the tables of its snapshot", reader, lambda: reader.ask(lock))
+        for table in tables:  # A table that was rewritten since the snapshot would look empty.
+            if not table == reader.table(table.name) == catalog.table(table.name):
+                raise StreamEnded(f"{table.name} was altered while its snapshot began")
+        self._origin = (self.lsn, None, time_ns() // 1000, "true")
+
+    def rehearse(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
+        """Raises RowsRefused where `copy` would, without filling the topic with aborted rows."""
+        self._reader.read(
+            table, lambda mark, row: writer.write(mark, "r", None, row, *self._origin), suspects
+        )
+        self._outbox.flush()
+        self._outbox.abort()
+
+        def check(mark: str, row: list[Any]) -> None:
+            self._check_stop()
+            writer.check(mark, row, *self._origin)
+
+        self._reader.read(table, check)
+
+    def sweep(self, table: SourceTable, writer: TableWriter, sent: Callable[[], None]) -> None:
+        """Delete the keys that the topic has and the table has not.
+
+        The deletions precede the rows, so a key that a rule of the broker has changed cannot lose its row.
+        """
+        envelope, topic = writer.envelope, writer.topics.rows
+        # SQLite keeps the keys in a temporary file without a name, so that memory stays bounded.
+        with closing(sqlite3.connect("")) as keys:
+            keys.execute("create table live (key blob, part int, primary key (key, part)) without rowid")
+            if self._load_keys(topic, keys) and not self._settings.skip_truncates:
+                truncation = envelope.records("t", None, None, *self._origin)
+            else:
+                truncation = []
+
+            def keep(_: str, row: list[Any]) -> None:
+                self._check_stop()
+                keys.execute("delete from live where key = ?", (envelope.key_if_any(row),))
+
+            if table.key and keys.execute("select 1 from live limit 1").fetchone():
+                self._reader.read(table, keep, only_key=True)
+            if truncation:
+                self._outbox.send(topic, truncation)
+            stale: Iterator[tuple[bytes, int]] = keys.execute("select key, part from live")
+            for key, partition in stale:
+                self._outbox.send(topic, envelope.deletion_of(key, *self._origin), partition=partition)
+                sent()
+
+    def _load_keys(self, topic: str, keys: sqlite3.Connection) -> bool:
+        """Whether the topic also has rows without a key, which only a truncation removes."""
+        ours, keyless = b'"db":' + orjson.dumps(self._settings.database), False
+        for key, value, partition in self._outbox.read(topic):
+            if value is None:
+                keys.execute("delete from live where key = ? and part = ?", (key, partition))
+            elif ours not in value:
+                continue
+            elif key is None:
+                keyless = b'"transaction":null,"op":"t"' not in value
+            else:
+                keys.execute("insert or ignore into live values (?, ?)", (key, partition))
+        return keyless
+
+    def copy(
+        self, table: SourceTable, writer: TableWriter, progress: SnapshotProgress, sent: Callable[[], None]
+    ) -> None:
+        def take(mark: str, row: list[Any]) -> None:
+            writer.write(mark, "r", None, row, *self._origin)
+            progress.rows += 1
+            sent()
+
+        self._reader.read(table, take)
+
+    def _check_stop(self) -> None:
+        if self._stop.is_set():
+            raise StopRequested

@@ -1,0 +1,256 @@
+"""The tables that a source follows: what the catalog says of them now, and what the position remembers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from rivven.telemetry.logs import get_logger
+from rivven_connect.masking import Masking, pointer_to
+from rivven_connect.postgres.checks import Findings, check_database
+from rivven_connect.postgres.database import START_OVER, Database, Harmful, SourceTable
+from rivven_connect.postgres.envelope import Envelope
+from rivven_connect.postgres.gaps import leaves_of, unstreamed_change
+from rivven_connect.postgres.names import parts_of
+from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.values import TYPES_QUERY, Column, Type, types_of
+
+_REQUESTS_KEPT = 10
+
+_log = get_logger("rivven.connect")
+
+
+class CatalogLook(NamedTuple):
+    """The catalog at one moment."""
+
+    found: Findings
+    memberships: dict[str, str]
+    horizon: int
+    """All transactions with lower ids had ended before."""
+    lsn: int
+    """The end of the log afterwards."""
+
+
+class FollowedTables:
+    """It changes `position.tables`, and the caller commits that."""
+
+    def __init__(
+        self,
+        name: str,
+        settings: PostgresSettings,
+        transforms: list[dict[str, Any]],
+        catalog: Database,
+        position: SourcePosition,
+    ) -> None:
+        self._name, self._settings, self._catalog, self._position = name, settings, catalog, position
+        self._publication = settings.publication_of(name)
+        self._transforms = transforms
+        self._masking = self._configured = Masking(transforms)
+        self._fields = self._masking.unknown_fields(())
+        self.dropped_types: dict[int, Type] = {}
+        """What the stream has said of types, which the catalog may no longer have."""
+        for followed in position.tables.values():  # An earlier version did not store it.
+            followed.membership = followed.membership or catalog.membership(self._publication, followed.oid)
+
+    def look(self) -> CatalogLook:
+        """Raises SourceStopped."""
+        catalog = self._catalog
+        if self._position.lsn and catalog.publication(self._publication) is None:
+            raise SourceStopped(f"the publication {self._publication} is gone; {START_OVER}")
+        horizon = catalog.horizon()
+        try:
+            found = check_database(self._name, self._settings, self._configured, catalog)
+        except SourceStopped:
+            self._withdraw_harmful()
+            raise
+        memberships = {table.name: catalog.membership(self._publication, table.oid) for table in found.tables}
+        return CatalogLook(found, memberships, horizon, catalog.log_end())
+
+    def _withdraw_harmful(self) -> None:
+        """A migration can take a published table's replica identity. The application must go on working."""
+        catalog, publication = self._catalog, self._catalog.publication(self._publication)
+        if self._settings.publication is not None or publication is None or not publication.owned:
+            return
+        for name in catalog.published(self._publication) or ():
+            with suppress(SourceStopped):
+                try:
+                    catalog.table(name)
+                except Harmful:
+                    catalog.withdraw(self._publication, name)
+                    _log.warning(f"the source no longer publishes {name}, so that UPDATE and DELETE work")
+
+    def publish(self, look: CatalogLook) -> CatalogLook:
+        """Make the changes that `look` has found necessary."""
+        catalog, found = self._catalog, look.found
+        if found.sets_options:
+            before = catalog.publication(self._publication)
+            catalog.ask(catalog.setting_options(self._publication))
+            if before and before.via_root and before.publishes(truncates=not self._settings.skip_truncates):
+                for name, followed in self._position.tables.items():  # Nothing was missing.
+                    if followed.membership == look.memberships[name]:
+                        followed.membership = catalog.membership(self._publication, followed.oid)
+        if found.sets_tables:
+            catalog.publish(self._publication, found.tables, exists=found.has_publication)
+        return self.look() if found.sets_options or found.sets_tables else look
+
+    def choose(self, found: Findings) -> None:
+        """Forget the tables that are no longer chosen, or that have another topic now."""
+        position = self._position
+        for name, followed in list(position.tables.items()):
+            if name not in found.topics or (followed.topic or found.topics[name]) != found.topics[name]:
+                _log.info("the source no longer writes a table to its topic", table=name)
+                del position.tables[name]
+            else:
+                followed.topic = found.topics[name]
+        # The stream may still bring a masked column under a name that `fields` has had to give up.
+        gone = position.masked
+        if gone and (gone := Masking([_mask_of(gone)]).unknown_fields(_names(found.tables))):
+            self._transforms = [*self._transforms, _mask_of(gone)]
+            self._masking = Masking(self._transforms)
+        position.masked = [*gone, *self._fields]
+
+    def take_requests(self, look: CatalogLook) -> None:
+        """Each label in `resnapshot` counts once, also when runners with different files take turns."""
+        for table in look.found.tables:
+            followed, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
+            if followed and label is not None and label not in followed.requests:
+                followed.requests = [*followed.requests, label][-_REQUESTS_KEPT:]
+                followed.stale, followed.complete = "`resnapshot` asks for it", False
+
+    def compare(self, look: CatalogLook) -> None:
+        """Judge what can be judged before the stream has reached `look`. Raises SourceStopped."""
+        never = self._settings.snapshot == "never"
+        for table in look.found.tables:
+            followed = self._position.tables.get(table.name)
+            if followed is None or (followed.stale and not followed.complete):
+                continue
+            anew = f"for a new snapshot of it, give {table.name} a new label in `resnapshot`"
+            if followed.oid != table.oid:
+                raise SourceStopped(f"{table.name} was replaced by another table; {anew}")
+            self._note_columns(table, followed)
+            if followed.leaves is None:  # An earlier version did not store these.
+                followed.leaves, followed.horizon = leaves_of(table), look.horizon
+                followed.constraint = table.constraint[0]
+            if followed.membership != look.memberships[table.name]:
+                reason = f"the publication {self._publication} was altered"
+                if never:
+                    raise SourceStopped(f"{reason}, so changes may be missing; {anew}")
+                self.mark_stale(table.name, reason)
+            elif not never and (followed.key, followed.constraint) != (table.key, table.constraint[0]):
+                self.mark_stale(table.name, "its key has changed")
+
+    def find_gaps(self, look: CatalogLook) -> None:
+        """Judge the rest, now that the stream has reached `look`."""
+        for table in look.found.tables if self._settings.snapshot != "never" else ():
+            followed, skip = self._position.tables[table.name], self._settings.skip_truncates
+            if followed.stale:
+                continue
+            if reason := unstreamed_change(self._catalog, table, followed, skip_truncates=skip):
+                self.mark_stale(table.name, reason)
+            younger = {oid: leaf for oid, leaf in (followed.leaves or {}).items() if not leaf[0] and not skip}
+            followed.leaves, followed.horizon = younger | leaves_of(table), look.horizon
+
+    def mark_stale(self, name: str, reason: str) -> None:
+        followed = self._position.tables[name]
+        if self._settings.snapshot == "never":
+            _log.warning(f"the topic of {name} keeps records that no later one replaces: {reason}")
+        elif not followed.stale:
+            followed.stale = reason
+            _log.warning(f"the source will take a new snapshot of {name}: {reason}")
+
+    def begin(self, table: SourceTable, look: CatalogLook, lsn: int, *, complete: bool) -> FollowedTable:
+        """The state of a table whose changes count from `lsn` on."""
+        old, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
+        new = FollowedTable(
+            table.oid,
+            lsn,
+            complete,
+            table.key,
+            topic=look.found.topics[table.name],
+            membership=look.memberships[table.name],
+            constraint=table.constraint[0],
+            leaves=leaves_of(table),
+            horizon=look.horizon,
+            requests=old.requests if old else [label] if label is not None and lsn else [],
+        )
+        self._note_columns(table, new)
+        return new
+
+    def _note_columns(self, table: SourceTable, followed: FollowedTable) -> None:
+        """A field whose column was renamed may still name a column of another table."""
+
+        def named(column: str) -> bool:
+            return not set(self._fields) <= set(self._masking.unknown_fields([column]))
+
+        for number, old in followed.masked.items():
+            if (new := table.names.get(number)) and named(old) and not named(new):
+                raise SourceStopped(
+                    f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
+                )
+        followed.masked = {number: name for number, name in table.names.items() if named(name)}
+        if followed.masked or followed.known:
+            followed.known.update(table.names.values())
+
+    def envelope(self, table: SourceTable) -> Envelope:
+        """For the rows of a snapshot."""
+        return self._envelope(table, table.columns, self._masking)
+
+    def envelope_then(
+        self, table: SourceTable, replica_identity: bytes, columns: list[Column], txid: int
+    ) -> Envelope | None:
+        """For changes with the columns that the stream has announced. `table` may be ahead of them.
+
+        None if the key of that time cannot be told. A new snapshot then replaces these changes.
+        """
+        followed = self._position.tables[table.name]
+        key = _key_then(table, followed.key, replica_identity, columns, txid)
+        if key != followed.key:
+            self.mark_stale(table.name, "its key has changed")
+        if key is None and self._settings.snapshot != "never":
+            return None
+        followed.key = key = key or []
+        required = {column.name for column in table.columns if not column.nullable}
+        columns = [
+            column._replace(
+                key=key.index(column.name) + 1 if column.name in key else 0,
+                nullable=column.name not in required,
+                left_out=column.name in table.left_out and column.name not in key,
+            )
+            for column in columns
+        ]
+        # A name that the catalog has never shown may be that of a masked column during a migration.
+        masking, known = self._masking, followed.known
+        strange = [each.name for each in columns if each.name not in known and not each.left_out]
+        if known and strange:
+            masking = Masking([*self._transforms, _mask_of([*map(pointer_to, strange)])])
+        return self._envelope(table, columns, masking)
+
+    def _envelope(self, table: SourceTable, columns: list[Column], masking: Masking) -> Envelope:
+        settings, rows = self._settings, self._catalog.ask(TYPES_QUERY, [each.type_oid for each in columns])
+        prefix, types = settings.topic_prefix or self._name, self.dropped_types | types_of(rows)
+        return Envelope(prefix, settings.database, *parts_of(table.name), columns, types, masking)
+
+
+def _key_then(
+    table: SourceTable, last: list[str], replica_identity: bytes, columns: list[Column], txid: int
+) -> list[str] | None:
+    """The key of a change in the transaction `txid`. `last` is that of the change before."""
+    identity = [column.name for column in columns if column.identity]
+    made_by = table.constraint[1]
+    after_migration = not made_by or 0 < (txid - made_by) % (1 << 32) < 1 << 31
+    candidates = (table.key, last) if after_migration else (last, table.key)
+    if identity and replica_identity == b"d":  # The stream names the primary key, but not its order.
+        return next((key for key in candidates if set(key) == set(identity)), identity)
+    if identity and replica_identity == b"i":
+        return next((key for key in candidates if key and set(key) <= set(identity)), identity)
+    return next((key for key in candidates if set(key) <= {column.name for column in columns}), None)
+
+
+def _names(tables: Iterable[SourceTable]) -> list[str]:
+    return [column.name for table in tables for column in table.columns]
+
+
+def _mask_of(fields: list[str]) -> dict[str, Any]:
+    return {"type": "MaskField", "config": {"fields": fields}}
