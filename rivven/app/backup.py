@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from uuid import UUID
 
@@ -15,6 +16,10 @@ from rivven.keys.store_copy import export_store
 from rivven.keys.topic_ring import TopicKey
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.remote.store import RemoteStore
+
+FLUSH_SHARE, LAST_ROUND_SHARE = 1 / 3, 1 / 6
+"""The shares of `shutdown_timeout_secs` for the last records, and for the last metadata and heartbeat. The
+other half is left for closing the logs."""
 
 
 def start_backup(s: Services, remote: RemoteStore, tiering: Tiering) -> BackupWriter:
@@ -49,11 +54,19 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering) -> BackupWr
     running = s.tasks.spawn(writer.run(), "backup")
 
     async def stop() -> None:
+        await flush_backup(s, tiering)
         running.cancel()
-        await writer.stop()
+        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_SHARE)
 
-    s.on_stop(Stage.WORK, stop)
+    s.on_stop(Stage.UPLOADS, stop)
     return writer
+
+
+async def flush_backup(s: Services, tiering: Tiering) -> None:
+    """Upload the records that the backup lacks, for a bounded time."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_SHARE):
+            await tiering.flush_for_stop()
 
 
 def inspection_of(s: Services, remote: RemoteStore, tiering: Tiering) -> RemoteInspection:

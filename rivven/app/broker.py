@@ -261,6 +261,13 @@ class Broker:
         s = self.services
         s.accepting = False
         if s.cluster is not None and s.cluster.membership is not None:
+            if s.remote is not None and s.remote.backup is not None:
+                from rivven.app.backup import flush_backup
+
+                # The next leader may be stopping too, and a new key needs the quorum.
+                began = s.clock.monotonic()
+                await flush_backup(s, s.remote.tiering)
+                deadline_s -= s.clock.monotonic() - began
             await s.cluster.membership.leave()
         listeners = s.network.listeners
         for listener in listeners:

@@ -57,6 +57,10 @@ def start_remote(s: Services) -> Remote:
         return membership is None or membership.controller == node_id
 
     sweeper = Sweeper(store, s.metadata, sweeps)
+    if s.replicas.backs_up:
+        from rivven.backup.former_folders import FormerFolders
+
+        sweeper.needed = FormerFolders(store, lambda: s.metadata.image).needed
     s.tasks.spawn(sweeper.run(), "sweep the bucket")
     s.metrics.watch_tiering(
         lambda: tiering.uploaded_bytes,

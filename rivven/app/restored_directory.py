@@ -194,16 +194,18 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
 
     async def make(partition: tuple[Topic, int]) -> None:
         topic, index = partition
-        config, archive = configs[topic.topic_id], restoration.archives.get((topic.topic_id, index))
+        config, archive = configs[topic.topic_id], restoration.archive_of(topic.topic_id, index)
         log = await directory.open_partition(topic.topic_id, index, config)
         epoch = restoration.epoch_of(topic.topic_id, index)
         if archive is None:
             await directory.renew(log, 0, LeaderEpochs([(epoch, 0)]))
             return
-        markers = await restoration.markers_of(topic.topic_id, index)
-        if config.compacted or (topic.internal and topic.name != TRAIL_TOPIC):
+        markers = await restoration.markers_of(topic.topic_id, archive)
+        read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
+        if read_locally or restoration.is_former(topic, archive):
             offsets = logs.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
-            await logs.Download(directory, log, archive, offsets).run(epoch, markers)
+            start = restoration.start_of(topic.topic_id, index)
+            await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)
         else:
             await logs.begin_after(directory, log, archive, restoration.era(topic), epoch, markers)
 

@@ -66,7 +66,9 @@ class Stage(Enum):
     CONNECTIONS = auto()
     REQUESTS = auto()
     WORK = auto()
-    """Coordinators and background work. The last stop of this stage cancels `Services.tasks`."""
+    """Coordinators and background work."""
+    UPLOADS = auto()
+    """The backup uploads what was written. The last stop of this stage cancels `Services.tasks`."""
     DATA = auto()
     """The metadata, the audit trail and the logs, and whatever writes to them a last time."""
 
@@ -136,7 +138,7 @@ class Services:
         self.accepting = False
         """True from the end of the start until the stop begins."""
         self._stops: dict[Stage, list[Stop]] = {stage: [] for stage in Stage}
-        self.on_stop(Stage.WORK, self.tasks.cancel_all)
+        self.on_stop(Stage.UPLOADS, self.tasks.cancel_all)
         workers = self.quick_cleaners, self.cleaners, self.client_workers
         for part in (self.client_metrics, self.tracing, self.storage, *workers, self.auditing):
             if part is not None:

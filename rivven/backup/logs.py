@@ -125,14 +125,20 @@ async def begin_after(
 
 
 class Download:
-    """Copies a partition into a local log. Its calls raise RivvenError."""
+    """Copies a partition from the offset `start` on into a local log. Its calls raise RivvenError."""
 
     def __init__(
-        self, directory: LogDirectory, log: PartitionLog, archive: Archive, offsets: GroupOffsets | None
+        self,
+        directory: LogDirectory,
+        log: PartitionLog,
+        archive: Archive,
+        start: int,
+        offsets: GroupOffsets | None,
     ) -> None:
         self._directory = directory
         self._log = log
         self._archive = archive
+        self._start = start
         self._offsets = offsets
         self._now_ms = archive.store.clock.now_ms
         self._begun = False
@@ -140,15 +146,15 @@ class Download:
     async def run(self, epoch: int, markers: list[bytearray]) -> None:
         """`epoch` is the leader epoch in which the log goes on."""
         archive = self._archive
-        async for piece in archive.pieces(archive.start):
+        async for piece in archive.pieces(self._start):
             async with archive.store.uploading:  # It bounds the pieces in memory.
                 await self._copy(piece)
         if not self._begun:
-            await self._begin(archive.start)
+            await self._begin(self._start)
         await self._finish(epoch, markers)
 
     async def _copy(self, piece: Piece) -> None:
-        start = self._archive.start
+        start = self._start
         data, footer = await self._archive.download(piece)
         for batch in self._batches(piece, data):
             header = parse_header(batch)
@@ -203,4 +209,5 @@ class Download:
         await _append_new(log, [*markers, *offsets], epoch, now_ms)
         log.begin_epoch(epoch, log.log_end_offset)
         await log.writer.flush()
-        await delete_records_before(log, self._archive.start)
+        log.high_watermark = lambda: log.log_end_offset  # All that the bucket had is committed.
+        await delete_records_before(log, self._start)

@@ -11,6 +11,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from rivven.backup import objects
+from rivven.backup.former_folders import former_eras, listed_end
 from rivven.backup.logs import SplitTransactions
 from rivven.backup.objects import Contents
 from rivven.backup.opening import KeksMissing, OpenedBackup, RestoredKeys
@@ -25,7 +26,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.keys.topic_ring import TopicKey
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Bucket, Conflict
-from rivven.remote.manifest import Piece
+from rivven.remote.manifest import Piece, topic_folder
 from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000
@@ -68,9 +69,9 @@ class Restoration:
         self.left_out = left_out
         self.check = BucketCheck(store.bucket, backup.contents)
         self.keys: dict[UUID, list[TopicKey]] = {}
-        self.archives: dict[tuple[UUID, int], Archive] = {}
-        """The partitions that have a head."""
-        self._split: dict[tuple[UUID, int], SplitTransactions] = {}
+        self._archives: dict[tuple[UUID, int], list[Archive]] = {}
+        """The heads of each partition: that of its folder, and those of former folders that end later."""
+        self._split: dict[Archive, SplitTransactions] = {}
         self.locked: dict[str, str] = {}
         """By topic: the KEKs that it lacks."""
 
@@ -79,6 +80,18 @@ class Restoration:
 
     def era(self, topic: Topic) -> int:
         return self.image.of(RemoteFolders).era(topic.topic_id)
+
+    def archive_of(self, topic_id: UUID, index: int) -> Archive | None:
+        """The head with the latest records, if the partition has one. The choice is final after the fence."""
+        return max(self._archives.get((topic_id, index), ()), key=lambda archive: archive.end, default=None)
+
+    def start_of(self, topic_id: UUID, index: int) -> int:
+        """Where a partition with a head starts. A former folder also has the records that were given up."""
+        return max(archive.start for archive in self._archives[topic_id, index])
+
+    def is_former(self, topic: Topic, archive: Archive) -> bool:
+        """Whether the head lies in a folder that the restored cluster is going to delete."""
+        return not archive.folder.startswith(topic_folder(topic.topic_id, self.era(topic)))
 
     async def survey(self) -> None:
         """Read every manifest and footer, and try every data key. Transactions do not outlive a restore."""
@@ -95,11 +108,19 @@ class Restoration:
 
     async def _survey(self, partition: tuple[Topic, int]) -> None:
         topic, index = partition
+        await self._survey_folder(topic, index, self.era(topic))
+        for era in former_eras(self.image, topic.topic_id):
+            if await listed_end(self._store, topic.topic_id, era, index) > (
+                self.end_of(topic.topic_id, index) or 0
+            ):
+                await self._survey_folder(topic, index, era)
+
+    async def _survey_folder(self, topic: Topic, index: int, era: int) -> None:
         state = self.image.remote_keys.get(topic.topic_id) or RemoteKeyState(topic.topic_id)
         plain = state.plain or not self.config_of(topic).encryption_enabled
         keys = RestoredKeys(self.backup, topic.topic_id, index, self.keys[topic.topic_id], plain=plain)
-        archive = Archive(self._store, topic.topic_id, index, keys, self.era(topic))
-        split = self._split[topic.topic_id, index] = SplitTransactions(archive)
+        archive = Archive(self._store, topic.topic_id, index, keys, era)
+        split = self._split[archive] = SplitTransactions(archive)
 
         async def check(piece: Piece) -> None:
             if (sealed := piece.sealed) is not None:
@@ -109,7 +130,7 @@ class Restoration:
         try:
             if (sizes := await self.check.head(archive, topic.name)) is not None:
                 await self.check.pieces(archive, topic.name, sizes, check)
-                self.archives[topic.topic_id, index] = archive
+                self._archives.setdefault((topic.topic_id, index), []).append(archive)
         except KeksMissing as error:
             self.locked[topic.name] = error.message
         if keys.found_plain and not state.plain:  # The snapshot is older than the first upload.
@@ -121,15 +142,16 @@ class Restoration:
             await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
         except Conflict:
             raise Conflict("another restore has taken the prefix meanwhile") from None
-        await for_each(self.archives.values(), lambda archive: archive.raise_generation(owner.generation))
+        archives = (archive for found in self._archives.values() for archive in found)
+        await for_each(archives, lambda archive: archive.raise_generation(owner.generation))
 
-    async def markers_of(self, topic_id: UUID, index: int) -> list[bytearray]:
+    async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
         """What a partition with a head lacks after the fence. A mirror gets its markers from its source."""
-        return [] if topic_id in self.image.mirrors else await self._split[topic_id, index].markers()
+        return [] if topic_id in self.image.mirrors else await self._split[archive].markers()
 
     def epoch_of(self, topic_id: UUID, index: int) -> int:
         """A leader epoch above every one that a client of the old cluster may remember."""
-        rows, archive = self.image.topics_by_id[topic_id].rows, self.archives.get((topic_id, index))
+        rows, archive = self.image.topics_by_id[topic_id].rows, self.archive_of(topic_id, index)
         uploaded = archive.epoch_for(archive.end) if archive else 0
         return max(uploaded, rows[index].leader_epoch if rows else 0, 0) + RECOVERY_LEAP
 
@@ -138,5 +160,5 @@ class Restoration:
         found = self.image.topics.get(topic) if isinstance(topic, str) else self.image.topics_by_id.get(topic)
         if found is None or found.topic_id in self.left_out or index >= found.partitions:
             return None
-        archive = self.archives.get((found.topic_id, index))
+        archive = self.archive_of(found.topic_id, index)
         return 0 if archive is None else archive.end

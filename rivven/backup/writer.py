@@ -6,6 +6,7 @@ Each generation writes a folder of its own, so a cluster that has not yet notice
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -41,9 +42,11 @@ PERIOD_SECONDS_MAX: Final = 10.0
 CLEANING_MS: Final = 600_000
 RENEWAL_MS: Final = 3_600_000
 """What has not changed is uploaded again this often, in case somebody has deleted or altered it."""
-STOP_SECONDS: Final = 2.0
-"""How long a stop waits for the last upload."""
+NAMED_MAX: Final = 10
+"""Most partitions that a stop names as not uploaded."""
 _SUBJECT: Final = "the backup"
+
+_log = logging.getLogger("rivven.remote")
 
 
 class StoreCopy(NamedTuple):
@@ -120,12 +123,37 @@ class BackupWriter:
             await self.round()
             await asyncio.sleep(self._period_s if self.complete_ms else min(self._period_s, 1))
 
-    async def stop(self) -> None:
-        """Tell a restore that it need not wait for this node."""
+    async def stop(self, seconds: float) -> None:
+        """Upload the last changes, tell a restore not to wait for this node, and log what is left."""
+        changes = self._changes
         with suppress(TimeoutError):
-            async with asyncio.timeout(STOP_SECONDS):
+            async with asyncio.timeout(seconds):
                 if self._store.writable:
                     await self.round(stopped=True)
+        left = list(self._left_behind())
+        if len(left) > NAMED_MAX:
+            left[NAMED_MAX:] = [f"records of {len(left) - NAMED_MAX} more partitions"]
+        if self._saved_changes < changes:
+            left.append("the last changes of the metadata")
+        if left:
+            _log.warning(
+                "the node stops, and the backup may lack %s; keep its disk, and start it again to upload",
+                ", ".join(left),
+            )
+
+    def _left_behind(self) -> Iterator[str]:
+        """The records that are not uploaded, of the partitions for which no other leader will do that."""
+        node_id = self._metadata.node_id
+        for partition in self._replicas:
+            remote, row = partition.remote, partition.row
+            ours = row is None or row.leader == node_id or (row.leader < 0 and node_id in row.synced)
+            if (
+                ours
+                and remote is not None
+                and (first := max(remote.start, remote.end)) < partition.high_watermark
+            ):
+                name = f"{partition.topic_name}-{partition.index}"
+                yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
 
     async def round(self, *, stopped: bool = False) -> None:
         """Upload what has changed, and then the heartbeat, which also tells of a failure."""
@@ -136,7 +164,7 @@ class BackupWriter:
                 self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
             if abs(began_ms - self._renewed_ms) >= RENEWAL_MS:
                 self._renewed_ms, self._uploaded, self._changes = began_ms, None, self._changes + 1
-            await self.upload(with_metadata=True)
+            await self.upload(with_metadata=True, stopping=stopped)
             self._saved_ms = began_ms if self._saved_changes == self._changes else self._saved_ms
             self._store.faults.clear(_SUBJECT)
         except RivvenError as error:
@@ -177,7 +205,7 @@ class BackupWriter:
         """Whether the snapshot in the bucket may have a topic that is gone."""
         return self._deletions > self._saved_changes
 
-    async def upload(self, *, with_metadata: bool) -> None:
+    async def upload(self, *, with_metadata: bool, stopping: bool = False) -> None:
         """A deleted topic leaves the snapshot before its keys leave the bucket, and so before its shredding
         ends. The first copy of the key store comes earlier still, because it opens the snapshot."""
         secret = await self._secret.get()
@@ -188,7 +216,8 @@ class BackupWriter:
                 await self._upload_metadata(secret, even_as_follower=True)
             await self._upload_store(secret)
             if with_metadata and self._changes > self._saved_changes:
-                await self._upload_metadata(secret, even_as_follower=False)
+                # A cluster that stops as a whole has no controller left to do it.
+                await self._upload_metadata(secret, even_as_follower=stopping)
 
     async def _upload_store(self, secret: bytes) -> None:
         heads: dict[str, list[int]] = {}

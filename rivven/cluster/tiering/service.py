@@ -104,6 +104,8 @@ class Tiering:
         self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
         self.flush_ms: int | None = None
         """With a backup: how often pieces that are not full are uploaded."""
+        self._stop_ms = 0
+        """When the node's stop last asked for a flush. It is 0 before the stop."""
 
     def start(self) -> None:
         self._replicas.on_role.append(self._review)
@@ -112,6 +114,23 @@ class Tiering:
     def logs(self) -> Iterator[RemoteLog]:
         """The remote parts that this node leads and has read."""
         return (led.remote for led in self.led.values() if led.part.log is led.remote)
+
+    async def flush_for_stop(self) -> None:
+        """Return when the led partitions have uploaded what is stable now. The caller sets a time limit.
+
+        From now on, a partition that this node hands over to nobody goes on uploading.
+        """
+        self._stop_ms = self._clock.now_ms() + 1
+        for led in self.led.values():
+            led.retry_at = 0.0
+        # A node that has just started is not writable yet, and has no fault.
+        while self._store.writable or not self._store.faults.open:
+            waiting = [led for led in self.led.values() if led.flushed_ms < self._stop_ms and _behind(led)]
+            if not waiting:
+                return
+            async for led in pausing(waiting, 256):
+                self._review(led.partition)
+            await asyncio.sleep(TICK_SECONDS / 4)
 
     async def _run(self) -> None:
         while True:
@@ -143,6 +162,8 @@ class Tiering:
     def _is_current(self, led: LedPart) -> bool:
         partition, remote = led.partition, led.remote
         same = partition.remote is led.part and partition.log is remote.log
+        if self._stop_ms and partition.row is not None and partition.row.leader < 0:
+            return same and partition.online  # Its log is cut only once there is a leader to follow.
         return same and partition.leader_epoch == remote.epoch and self._is_elected(partition)
 
     def _check_current(self, led: LedPart) -> None:
@@ -161,6 +182,8 @@ class Tiering:
             return False
 
     def _flush_due(self, led: LedPart) -> bool:
+        if led.flushed_ms < self._stop_ms:
+            return True
         return self.flush_ms is not None and abs(self._clock.now_ms() - led.flushed_ms) >= self.flush_ms
 
     # -- work ------------------------------------------------------------------------------------------------
@@ -305,6 +328,13 @@ class Tiering:
 def _copies(led: LedPart) -> bool:
     config = led.remote.log.config
     return not (config.remote_storage_enable and config.remote_log_copy_disable)
+
+
+def _behind(led: LedPart) -> bool:
+    part = led.part
+    if not _copies(led):
+        return False
+    return max(part.end, part.start) < led.partition.high_watermark or led.remote.start < part.saved_start
 
 
 async def begin_at_remote_end(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from uuid import UUID
 
@@ -38,6 +38,8 @@ class Sweeper:
         self._metadata = metadata
         self._in_charge = in_charge
         self._survey_at = 0.0
+        self.needed: Callable[[UUID, int], Awaitable[bool]] | None = None
+        """With a backup: whether the folder of this topic and era has to wait for its replacement."""
 
     async def run(self) -> None:
         while True:
@@ -59,6 +61,8 @@ class Sweeper:
         store, image = self._store, self._metadata.image
         for key, folder in list(self._folders.given_up.items()):
             if key in seen and folder.due(store.clock.now_ms()):
+                if self.needed is not None and await self.needed(*key):
+                    continue
                 # A cluster that was restored from this one may still have the topic.
                 await store.claim(image.cluster_id, image.of(Identifiers).generation)
                 keys = await store.list(topic_folder(*key))

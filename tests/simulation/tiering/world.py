@@ -8,6 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from rivven.backup.former_folders import FormerFolders
 from rivven.cluster.metadata.commands import (
     AlterTopicConfigs,
     ConfigChange,
@@ -100,6 +101,8 @@ class TieredWorld(World):
         process.fence.start(process.tasks)
         process.tiering.start()
         sweeper = Sweeper(process.store, process.metadata, partial(self.sweeps, process))
+        if self.backup:
+            sweeper.needed = FormerFolders(process.store, lambda: process.metadata.image).needed
         process.tasks.spawn(sweeper.run(), "sweep")
         process.tasks.spawn(self.claim(process), "claim")
         process.tasks.spawn(self.apply_retention(process), "retention")
