@@ -59,6 +59,8 @@ class CountingLog:
 
 
 class CountingPartition:
+    leads = True
+
     def __init__(self, topic: Topic, index: int, config: TopicConfig) -> None:
         self.topic_name = topic.name
         self.index = index
@@ -77,6 +79,9 @@ class CountingPartition:
     @property
     def log_start_offset(self) -> int:
         return self.log.start
+
+    async def confirm(self) -> None:
+        """A single node has no successor."""
 
     def check_online(self) -> None:
         if not self.online:
