@@ -130,6 +130,9 @@ def status(session: CliSession, name: str, output: str) -> None:
     if found["partitions"]:
         click.echo()
         show_rows(output, found["partitions"], _PARTITION_COLUMNS)
+    if gaps := [row | {"gap": gap} for row in found["partitions"] for gap in row.get("gaps", ())]:
+        click.echo()
+        show_rows(output, gaps, ("topic", "partition", "gap"))
     for kind in ("topic", "group"):
         if rows := [{kind: key, "problem": text} for key, text in found[f"{kind}_problems"].items()]:
             click.echo()
@@ -147,11 +150,26 @@ def pause(session: CliSession, name: str, output: str) -> None:
 
 @bridge.command("resume")
 @click.argument("name")
+@_pattern_option(
+    "--accept-gaps", help="Topics whose stopped partitions go on although records are missing; repeatable."
+)
 @output_option
 @pass_session
-def resume(session: CliSession, name: str, output: str) -> None:
+def resume(session: CliSession, name: str, accept_gaps: list[str] | None, output: str) -> None:
     """Let the bridge NAME go on, and try its stopped partitions again."""
-    done(output, f"resumed the bridge {name}", session.admin.post(path("bridges", name, "resume")))
+    done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
+
+
+@bridge.command("export")
+@_source_option(required=True)
+@click.option("-o", "--output", type=click.Choice(("yaml", "json"), case_sensitive=False), default="yaml")
+@pass_session
+def export(session: CliSession, source: Path, output: str) -> None:
+    """Print the ACLs and quotas of a source as a file for `rivven apply`."""
+    found = bridges.source_access(session.admin, source)
+    for warning in found.pop("warnings"):
+        warn(warning)
+    show_one(output, found)
 
 
 @bridge.command("promote")

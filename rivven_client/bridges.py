@@ -29,6 +29,17 @@ def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
     return given
 
 
+def resume(api: AdminApi, name: str, accept_gaps: Sequence[str]) -> Item:
+    """Raises ClientFailed."""
+    patterns = [accept_gaps] if isinstance(accept_gaps, str) else [*accept_gaps]
+    return dict(api.post(path("bridges", name, "resume"), {"accept_gaps": patterns} if patterns else None))
+
+
+def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item:
+    """Raises ClientFailed and ProfileError."""
+    return dict(api.post(path("bridge-exports"), {"properties": source_properties(source)}))
+
+
 def promote(
     api: AdminApi, name: str, force: bool, seconds: float, tell: Callable[[str], None] = lambda _text: None
 ) -> Item:
@@ -111,9 +122,14 @@ class BridgeCalls(Calls):
         return dict(self.api.post(path("bridges", name, "pause")))
 
     @changes
-    def resume_bridge(self, name: str) -> Item:
-        """Go on copying, and try stopped partitions again."""
-        return dict(self.api.post(path("bridges", name, "resume")))
+    def resume_bridge(self, name: str, *, accept_gaps: Sequence[str] = ()) -> Item:
+        """Go on copying, and try stopped partitions again. Topics in `accept_gaps` pass what stopped them."""
+        return resume(self.api, name, accept_gaps)
+
+    @reads
+    def export_bridge_source(self, source: str | Path | Mapping[str, str]) -> Item:
+        """The `acls` and `quotas` of a source as `rivven apply` takes them, and `warnings` about the rest."""
+        return source_access(self.api, source)
 
     @changes
     def promote_bridge(self, name: str, *, force: bool = False, timeout: float = PROMOTION_SECONDS) -> Item:
@@ -163,5 +179,6 @@ class AwaitedBridgeCalls:
     bridge_status = awaited(BridgeCalls.bridge_status)
     pause_bridge = awaited(BridgeCalls.pause_bridge)
     resume_bridge = awaited(BridgeCalls.resume_bridge)
+    export_bridge_source = awaited(BridgeCalls.export_bridge_source)
     promote_bridge = awaited(BridgeCalls.promote_bridge)
     delete_bridge = awaited(BridgeCalls.delete_bridge)

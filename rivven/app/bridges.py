@@ -44,6 +44,7 @@ class LiveBridges:
             self._full,
             self._copied,
             RuleCheck(s.metadata, s.client_workers, s.data_rules.own, s.data_rules.given),
+            audit.passed_gap,
         )
         self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
         self._parts = BridgeParts(

@@ -6,6 +6,8 @@ A copy differs from its original in the leader epoch, and in the producer id wit
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from hashlib import blake2b
 
 from rivven.errors import RivvenError
 from rivven.records.batch import (
@@ -26,8 +28,10 @@ from rivven.records.batch import (
     batch_spans,
     crc_matches,
     inflated,
+    iterate_batches,
     parse_header,
     patch_max_timestamp,
+    read_records,
     seal_batch,
 )
 from rivven.records.compression import ZSTD
@@ -38,16 +42,24 @@ from rivven.records.validation import check_inline
 GAP_MAX = 2**31 - 1
 """The offsets that one batch can span, and by which a log can leap."""
 MARKER_BYTES_MAX = 256
-TRUNCATED = "the source was truncated"
-"""Begins the reason of a stop after which the two logs have different records at the same offsets."""
 
-_MAGIC_AT = 16
+KeyEvent = tuple[int, int, bytes | None, bool]
+"""A record's offset, the producer of its transaction or -1, its key's digest, and whether it has a value.
+A marker has no key, and ends with whether it commits."""
+
+_LENGTH_AT, _LENGTH_END, _MAGIC_AT = 8, 12, 16
 _KNOWN = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | DELETE_HORIZON
 _ANY_RECORD = RecordRules()
 
 
 class CannotMirror(Exception):
     """Going on would skip or falsify records. The message says why, and quotes no record."""
+
+    def __init__(self, reason: str, resume_at: int = 0) -> None:
+        super().__init__(reason)
+        self.resume_at = resume_at
+        """Where the copy could go on with a gap, if that is beyond its end."""
+        self.skips_marker = False
 
 
 def corrupt(offset: int, why: str) -> CannotMirror:
@@ -74,6 +86,20 @@ def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview
             raise corrupt(offset, f"it claims the offsets {header.base_offset} to {header.last_offset}")
         yield records[position : position + header.size_bytes], header
         position, offset = position + header.size_bytes, header.last_offset + 1
+
+
+def end_of_unreadable(records: memoryview, offset: int, source_end: int) -> tuple[int, bool]:
+    """The offset after the first batch of an answer, or after its records of an old format, and whether that
+    batch is a marker. A header may be damaged too, so the offset counts only within the source's log."""
+    end, position, is_marker = offset + 1, 0, False
+    while position + _MAGIC_AT < len(records) and records[position + _MAGIC_AT] < MAGIC:
+        end = int.from_bytes(records[position : position + _LENGTH_AT]) + 1  # Also of a compressed set.
+        position += _LENGTH_END + int.from_bytes(records[position + _LENGTH_AT : position + _LENGTH_END])
+    if not position and len(records) >= HEADER_BYTES:
+        with suppress(CorruptBatch):
+            header = parse_header(records)
+            end, is_marker = header.last_offset + 1, header.is_control
+    return (end if offset < end <= source_end else offset + 1), is_marker
 
 
 def mirrored_id(producer_id: int) -> int:
@@ -135,6 +161,31 @@ def first_unreadable(batches: Sequence[BytesLike]) -> tuple[int, str] | None:
         except RivvenError as error:
             return header.base_offset, error.message
     return None
+
+
+def key_events(buffers: Sequence[BytesLike], first: int) -> list[KeyEvent]:
+    """Those of these batches from the offset `first` on. A job for a worker."""
+    return [event for event in _key_events(buffers) if event[0] >= first]
+
+
+def keys_among(buffers: Sequence[BytesLike], keys: Sequence[bytes]) -> list[bytes]:
+    """Those of these digests that a record of the batches has. A job for a worker."""
+    wanted = set(keys)
+    return list({key for _, _, key, _ in _key_events(buffers) if key is not None and key in wanted})
+
+
+def _key_events(buffers: Sequence[BytesLike]) -> Iterator[KeyEvent]:
+    for buffer in buffers:
+        for at, header in iterate_batches(buffer):
+            producer_id = header.producer_id if header.is_transactional else -1
+            with suppress(RivvenError):  # The copy refuses such a batch when it gets there.
+                if header.is_control and header.record_count:
+                    yield header.base_offset, producer_id, None, read_marker(buffer, at, header).commit
+                elif header.record_count:
+                    for record in read_records(buffer, at, header):
+                        if record.key is not None:
+                            digest = blake2b(record.key, digest_size=16).digest()
+                            yield record.offset, producer_id, digest, record.value is not None
 
 
 def is_whole(header: BatchHeader) -> bool:

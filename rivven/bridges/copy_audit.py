@@ -30,9 +30,12 @@ class CopyAudit:
         self._metrics.copied(bridge.name, size)
 
     def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
-        """All actions but `problem` are steps of a promotion, which the operator has asked for."""
+        """All actions but `problem` are gaps or steps of a promotion, which the operator has asked for."""
         facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
         self._write(bridge, "bridge_change", action, facts, result, reason)
+
+    def passed_gap(self, bridge: Bridge, text: str) -> None:
+        self.changed(bridge, "gap", SUCCESS, text)
 
     def flush(self) -> None:
         copied, self._copied = self._copied, {}

@@ -72,7 +72,7 @@ class BridgeFetching:
         bridge: Bridge,
         source_of: Callable[[Bridge], Awaitable[SourceCluster]],
         tasks: Tasks,
-        stop: Callable[[PartitionCopy, str], None],
+        stop: Callable[[PartitionCopy, CannotMirror], None],
     ) -> None:
         self.bridge = bridge
         self.held_bytes, self.released = 0, asyncio.Event()
@@ -154,8 +154,8 @@ class BridgeFetching:
             if topic is None or topic.error_code or mirror is None:
                 code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else topic.error_code
                 copy.failed(f"the source answers {error_name(code)} for the topic")
-            elif NULL_UUID not in (topic.topic_id, mirror.source_id) and topic.topic_id != mirror.source_id:
-                self._stop(copy, "the source's topic was deleted and made anew")
+            elif not mirror.copies(topic.topic_id):
+                self._stop(copy, CannotMirror("the source's topic was deleted and made anew"))
             elif row is None or row.leader_id < 0:
                 copy.failed("the partition has no leader at the source")
             else:
@@ -287,7 +287,7 @@ class BridgeFetching:
         try:
             return await copy.take(position, entry)
         except CannotMirror as error:
-            self._stop(copy, str(error))
+            self._stop(copy, error)
         except RivvenError as error:
             copy.failed(f"it cannot be stored here: {error.message}")
         return False
@@ -300,17 +300,23 @@ class BridgeFetching:
         earliest = await self._source.offsets_at(node, epochs, EARLIEST)
         latest = await self._source.offsets_at(node, epochs, LATEST)
         described = await self._source.metadata({name: None for name, _ in epochs})
-        ids = {topic.name: topic.topic_id for topic in described.topics}
+        deleted = [
+            c.place
+            for c, at in zip(copies, positions, strict=True)
+            if earliest.get(c.place, 0) > at.offset + at.compares
+        ]
+        processed = await self._source.streams_offsets(deleted)
+        ids = {topic.name: topic.topic_id for topic in described.topics if not topic.error_code}
         for copy, position in zip(copies, positions, strict=True):
             mirror, place = copy.mirror, copy.place
-            if mirror is None or mirror.source_id not in (NULL_UUID, ids.get(place[0])):
+            if mirror is None or place[0] not in ids or not mirror.copies(ids[place[0]]):
                 del led[copy]  # The bounds are those of another topic.
                 self._place_again(copy)
             elif place in earliest and place in latest:
                 try:
-                    copy.judge(position, earliest[place], latest[place])
+                    copy.judge(position, earliest[place], latest[place], processed.get(place, -1))
                 except CannotMirror as error:
-                    self._stop(copy, str(error))
+                    self._stop(copy, error)
 
 
 async def _settle(copies: list[PartitionCopy], lease: _Lease) -> None:

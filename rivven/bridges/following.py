@@ -16,27 +16,39 @@ from typing import Final
 from msgspec.structs import replace
 
 from rivven.audit.events import FAILURE, SUCCESS
-from rivven.bridges.batches import TRUNCATED
 from rivven.bridges.copy_audit import CopyAudit
+from rivven.bridges.mirroring import MirrorReport
 from rivven.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.bridges.plan import NAME_TAKEN, mirrored_topics, plan_topics
-from rivven.bridges.promotion import Position, all_closed, grouped, promotion_step, some_of
+from rivven.bridges.promotion import (
+    LEFT_BEHIND,
+    Position,
+    all_closed,
+    grouped,
+    note_of,
+    promotion_step,
+    some_of,
+)
 from rivven.bridges.rule_check import RULE_WAIT
 from rivven.bridges.source import SourceCluster
 from rivven.bridges.survey import SourceGroups, Survey
 from rivven.bridges.terms import UnwelcomeSource
 from rivven.clock import Clock
 from rivven.cluster.metadata.bridges import (
+    TRUNCATED,
     WHOLE_TOPIC,
+    AdoptSourceId,
     Bridge,
     BridgeState,
     ForMirror,
+    Mirror,
     MoveBridge,
     StopMirror,
 )
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import DiskFull, ErrorCode, RivvenError
+from rivven.protocol.messages.transactions import ListTransactionsRequest
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.text import visible
 
@@ -76,6 +88,7 @@ class _Round:
     ends: dict[Position, int]
     copied: dict[Position, int]
     groups: SourceGroups = field(default_factory=SourceGroups)
+    all_topics: set[str] = field(default_factory=set)
 
 
 class BridgeFollower:
@@ -120,11 +133,19 @@ class BridgeFollower:
                 name: topic
                 for name, topic in mirrored_topics(bridge, image).items()
                 if name in survey.topics
-                and survey.topics[name].topic_id == image.mirrors[topic.topic_id].source_id
+                and image.mirrors[topic.topic_id].copies(survey.topics[name].topic_id)
                 if WHOLE_TOPIC not in image.mirrors[topic.topic_id].stopped
             }
             groups = SourceGroups() if bridge.state == "paused" else await survey.groups(topics)
-            seen = _Round(survey.positions(topics), await survey.ends(topics), await self._copied(), groups)
+            mirrors = self._mirrors()
+            live = [
+                at
+                for at in survey.positions(topics)
+                if at[0] in mirrors and not mirrors[at[0]].has_ended(at[1])
+            ]
+            ends = await survey.ends(topics)
+            ends = {at: ends[at] for at in live if at in ends}
+            seen = _Round(live, ends, await self._copied(), groups, survey.all_topics)
             await self._store_offsets(seen, renew=bridge.forced)
             silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
             found.problem = groups.failure or (
@@ -143,6 +164,10 @@ class BridgeFollower:
         bridge, metadata = self.bridge, self._metadata
         await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
         await survey.read_settings()
+        for name, mirror in self._mirrors().items():
+            if not mirror.source_id.int and (theirs := survey.topics.get(name)) and theirs.topic_id.int:
+                with suppress(RivvenError):  # Without the id, a topic made anew counts as truncated.
+                    await metadata.submit(AdoptSourceId(mirror.topic_id, theirs.topic_id))
         plan = plan_topics(
             bridge, survey.topics, metadata.image, metadata.topic_defaults, metadata.new_topic_id
         )
@@ -187,7 +212,7 @@ class BridgeFollower:
 
     async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
         """A truncated source gives its offsets to other records, so its groups would skip those here."""
-        offsets, stopped, ends = seen.groups.offsets, self._stopped(), {}
+        offsets, stopped, ends = seen.groups.offsets, self._stopped() | self._stopped(ended=True), {}
         for (name, index), end in seen.copied.items():
             stop = stopped.get(f"{name}-{index}", "")
             unsure = self.bridge.fetches and not stop and (name, index) not in self._compared
@@ -196,12 +221,19 @@ class BridgeFollower:
         self._found.groups = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
         self._found.copied_groups = len(offsets) - len(self._found.groups)
 
-    def _stopped(self) -> dict[str, str]:
+    def _mirrors(self) -> dict[str, Mirror]:
         image = self._metadata.image
         return {
+            name: image.mirrors[own.topic_id] for name, own in mirrored_topics(self.bridge, image).items()
+        }
+
+    def _stopped(self, *, ended: bool = False) -> dict[str, str]:
+        """The reasons of the stops that the operator has accepted as final, or of the others."""
+        return {
             name if index == WHOLE_TOPIC else f"{name}-{index}": reason
-            for name, topic in mirrored_topics(self.bridge, image).items()
-            for index, reason in image.mirrors[topic.topic_id].stopped.items()
+            for name, mirror in self._mirrors().items()
+            for index, reason in mirror.stopped.items()
+            if mirror.has_ended(index) == ended
         }
 
     def _refused_groups(self) -> dict[str, str]:
@@ -212,9 +244,9 @@ class BridgeFollower:
         """Set the metrics, and give each new problem one line in the log and one in the audit trail."""
         bridge, found, image = self.bridge, self._found, self._metadata.image
         stopped = sum(
-            bool(image.mirrors[topic.topic_id].stop_of(index))
+            bool(mirror.stop_of(index)) and not mirror.has_ended(index)
             for topic in mirrored_topics(bridge, image).values()
-            if image.mirrors[topic.topic_id].stopped
+            if (mirror := image.mirrors[topic.topic_id]).stopped
             for index in range(topic.partitions)
         )
         held_up = {} if seen is None else self._held_up  # A source that fails is one problem, not many.
@@ -261,6 +293,7 @@ class BridgeFollower:
                 obstacles |= self._stopped() | self._refused_groups()
                 # Equal ends prove nothing where the source was truncated and has grown again.
                 copied = {each: end for each, end in seen.copied.items() if each in self._compared}
+                copied |= self._within_gaps(seen, copied)
                 step = promotion_step(first, seen.ends, asked_at - first_at, copied, obstacles)
                 found.waiting = "; ".join([step.reason, *sorted(set(self._held_up.values()))[:1]])
                 if step.action == "refuse":
@@ -272,16 +305,31 @@ class BridgeFollower:
                     found.waiting = "waiting for the coordinators of groups here"
             await asyncio.sleep(_STEP_SECONDS)
 
+    def _within_gaps(self, seen: _Round, copied: Mapping[Position, int]) -> dict[Position, int]:
+        """The ends of a truncated source that has nothing beyond the gap which the operator has accepted."""
+        mirrors = self._mirrors()
+        return {
+            (name, index): end
+            for (name, index), end in seen.ends.items()
+            if name in mirrors and (name, index) in copied
+            for gap in mirrors[name].gaps.get(index, ())[-1:]
+            if gap.cause == "truncated" and max(end, copied[name, index]) <= gap.end
+        }
+
     def _warnings(self, seen: _Round) -> str:
+        taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
+        members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
         kinds = {
             "groups with members at the source, whose further commits are not copied": seen.groups.active,
-            "groups with members here, which keep their own offsets": self._found.groups,
-            "topics that were here before, and were not copied": self._found.topics,
+            "groups with members here, which keep their own offsets": members,
+            "topics that were here before, and were not copied": taken,
         }
-        lines = [f"{kind}: {some_of(names)}" for kind, names in kinds.items() if names]
-        if not seen.groups.offsets:
-            lines.append("no offsets were copied: no group that matches and that the login sees has any")
-        return "; ".join(lines)
+        left = {
+            f"{LEFT_BEHIND}, topics": seen.all_topics - self._mirrors().keys() - taken,
+            f"{LEFT_BEHIND}, groups": seen.groups.left | self._found.groups.keys() - {*members},
+        }
+        none = "no offsets were copied: no group that matches and that the login sees has any"
+        return "; ".join(filter(None, (note_of(kinds), "" if seen.groups.offsets else none, note_of(left))))
 
     async def _close(self) -> None:
         bridge, note = self.bridge, self.bridge.note
@@ -289,7 +337,7 @@ class BridgeFollower:
             note = "the source did not answer, so groups have the offsets that were copied before"
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
-                    note = note if await self._round() is None else ""
+                    note = note if (seen := await self._round()) is None else self._warnings(seen)
         while True:
             reports, _ = await self._parts.nodes.gather(bridge)
             topics = mirrored_topics(bridge, self._metadata.image).items()
@@ -297,13 +345,47 @@ class BridgeFollower:
             step = all_closed(partitions, {each for each, (_, report) in reports.items() if report.closed})
             self._found.waiting = step.reason
             if step.action == "close":
-                missing = [
-                    f"{name}-{index} lacks records ({report.problem})"
-                    for (name, index), (_, report) in reports.items()
-                    if report.problem.startswith(RULE_WAIT)
-                ]
-                await self._move("promoted", "; ".join(filter(None, (note, some_of(missing, 3)))))
+                losses = await self._losses({f"{n}-{i}": report for (n, i), (_, report) in reports.items()})
+                await self._move("promoted", "; ".join(filter(None, (losses, note))))
             await asyncio.sleep(_STEP_SECONDS / 5)
+
+    async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:
+        """Names all that the source may have and the closed mirrors lack."""
+        places: dict[int, list[str]] = {}
+        for place, report in reports.items():
+            for producer_id in report.aborted:
+                places.setdefault(producer_id, []).append(place)
+        ids = await self._transactional_ids([*places]) if places and not self.bridge.deleted else {}
+        stopped = self._stopped() | self._stopped(ended=True)
+        stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
+        return note_of(
+            {
+                "open transactions that were aborted here, even if the source commits them": [
+                    f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})" for key, own in places.items()
+                ],
+                "accepted gaps": [
+                    f"{name}-{index} ({gap.text})"
+                    for name, mirror in self._mirrors().items()
+                    for index, gaps in mirror.gaps.items()
+                    for gap in gaps
+                ],
+                "not copied to the end": [f"{at} lacks records ({text})" for at, text in stopped.items()],
+            }
+        )
+
+    async def _transactional_ids(self, producer_ids: list[int]) -> dict[int, str]:
+        """Those that the source tells in time. It needs Kafka 3.0, and the login Describe on them."""
+        found: dict[int, str] = {}
+        with suppress(RivvenError, TimeoutError):
+            async with asyncio.timeout(_PATIENCE_SECONDS / 2):
+                source = self._source = self._source or await self._parts.source_of(self.bridge)
+                for node in (await source.metadata([])).brokers:
+                    request = ListTransactionsRequest(producer_id_filters=producer_ids)
+                    for each in (await source.send(request, node.node_id)).transaction_states:
+                        found[each.producer_id] = (
+                            f"{each.transactional_id[:256]} of producer {each.producer_id}"
+                        )
+        return found
 
     async def _move(self, state: BridgeState, note: str) -> None:
         """Its success ends this follower, so what has to follow it is shielded. A failure is tried again."""
@@ -315,6 +397,7 @@ class BridgeFollower:
                     MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note)
                 )
                 action = {"following": "promote", "closing": "close"}.get(state, "promoted")
-                self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, note)
+                text = note.partition(LEFT_BEHIND)[0].removesuffix("; ") if bridge.realm else note
+                self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, text)
 
         await asyncio.shield(move())

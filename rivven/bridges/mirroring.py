@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.bridges.batches import CannotMirror
 from rivven.bridges.copy import CopyContext, PartitionCopy
 from rivven.bridges.fetching import BridgeFetching
 from rivven.bridges.rule_check import RuleCheck
 from rivven.bridges.source import SourceCluster
 from rivven.clock import Clock
-from rivven.cluster.metadata.bridges import Bridge, Bridges, StopMirror
+from rivven.cluster.metadata.bridges import GAPS_LEVEL, Bridge, Bridges, MirrorCheckpoint, StopMirror
+from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
@@ -26,6 +29,8 @@ from rivven.log.workers import WorkerPool
 
 REVIEW_SECONDS = 0.25
 """New partitions, leaders and log starts are noticed within this time, for each thousand partitions."""
+CHECKPOINTS_AT_ONCE = 8
+"""The checkpoints that one review adds to the metadata. Those that have waited longest come first."""
 
 
 class MirrorReport(Struct, frozen=True):
@@ -40,10 +45,13 @@ class MirrorReport(Struct, frozen=True):
     closed: bool
     compared: bool
     """Whether the source is known to have the records that the mirror ends with."""
+    aborted: list[int] = []
+    """The producers, by their ids at the source, whose transactions a promotion has aborted."""
 
 
 class Mirroring:
-    """Belongs to the event loop. `source_of` makes a new source each time; see `CopyContext` for the rest."""
+    """Belongs to the event loop. `source_of` makes a new source each time, and `passed_gap` gets the text
+    of each accepted gap. See `CopyContext` for the rest."""
 
     def __init__(
         self,
@@ -56,7 +64,9 @@ class Mirroring:
         full: Callable[[str], str | None],
         copied: Callable[[Bridge, str, int, int, int, int], None],
         rule_check: RuleCheck,
+        passed_gap: Callable[[Bridge, str], None],
     ) -> None:
+        self._passed_gap = passed_gap
         self._context = CopyContext(metadata, replicas, workers, clock, full, copied, rule_check)
         self._tasks = tasks
         self._source_of = source_of
@@ -76,9 +86,10 @@ class Mirroring:
                 partition.high_watermark,
                 copy.source_end,
                 copy.copied_bytes,
-                copy.stopped or (copy.problem if copy.wanted else "") or copy.rule_wait,
+                (copy.problem if copy.wanted else "" if copy.gap_due else copy.stopped) or copy.rule_wait,
                 copy.closed,
-                copy.compared,
+                copy.compared or copy.awaits_source,
+                copy.aborted,
             )
             for partition, copy in self._copies.items()
             if partition.leads and partition.online and copy.mirror is not None
@@ -113,6 +124,22 @@ class Mirroring:
                     if partition not in self._copies:
                         self._copies[partition] = PartitionCopy(context, partition)
                     self._look_at(self._copies[partition])
+        nodes = context.metadata.image.of(Nodes)
+        if not nodes.by_id or nodes.level >= GAPS_LEVEL:
+            await self._save_checkpoints()
+
+    async def _save_checkpoints(self) -> None:
+        left = CHECKPOINTS_AT_ONCE
+        async for copy in pausing(list(self._copies.values()), 256):
+            if left and (checkpoint := copy.checkpoint_due) is not None:
+                left -= 1
+                self._copies[copy.partition] = self._copies.pop(copy.partition)
+                self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
+
+    async def _save(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
+        """The next leader has only what is committed."""
+        await partition.wait_committed(checkpoint.end - 1)
+        await self._context.metadata.submit(checkpoint)
 
     def _look_at(self, copy: PartitionCopy) -> None:
         if (bridge := copy.bridge) is None or not copy.partition.online:
@@ -132,15 +159,19 @@ class Mirroring:
         if (start := copy.start_due) is not None:
             self._once(copy, "trim", lambda: copy.partition.delete_records(start))
 
-    def _stop(self, copy: PartitionCopy, reason: str) -> None:
-        copy.stopped = reason
+    def _stop(self, copy: PartitionCopy, error: CannotMirror) -> None:
+        copy.stop(error)
         self._look_at(copy)
 
     async def _record_stop(self, copy: PartitionCopy) -> None:
+        """A gap is in the metadata before the copy passes it, so that a promotion names it after a crash."""
+        partition, bridge, gap = copy.partition, copy.bridge, copy.gap_due
         await self._context.metadata.submit(
-            StopMirror(copy.partition.topic_id, copy.partition.index, copy.stopped)
+            gap or StopMirror(partition.topic_id, partition.index, copy.stopped)
         )
-        copy.stopped = ""
+        copy.stopped, copy.gap_due = "", None
+        if gap and bridge:
+            self._passed_gap(bridge, f"{copy.place[0]}-{partition.index}: {gap.text}")
 
     def _once(self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Do slow work beside the review, unless it is under way. The next review repeats what has failed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -29,14 +30,25 @@ from rivven.cluster.metadata.config_changes import parsed_topic_value
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topics import Topic
+from rivven.config.settings import INT_MAX, LONG_MAX
+from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
 from rivven.errors import InvalidConfig
 from rivven.groups.events import CommittedOffset
 from rivven.protocol.namespaces import local, looks_stored
 
 NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
 
-_canonical = lru_cache(1024)(parsed_topic_value)
-"""Thousands of topics have the same few values, in every round."""
+_NO_LIMIT: Final = {
+    **dict.fromkeys(("retention.ms", "retention.bytes"), -1),
+    **dict.fromkeys(("delete.retention.ms", "max.compaction.lag.ms", "segment.ms"), LONG_MAX),
+    **dict.fromkeys(("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"), LONG_MAX),
+    **dict.fromkeys(("segment.bytes", "max.message.bytes"), INT_MAX),
+    "min.compaction.lag.ms": 0,
+}
+"""What a negative number means. Redpanda answers -1 for each limit that is turned off."""
+
+_WITHOUT_LOSS: Final = ("compression.type", "min.cleanable.dirty.ratio", "message.timestamp.type")
+"""No value of these deletes a record, so the default stands in for one that is not possible here."""
 
 
 class SourceTopic(Struct, frozen=True):
@@ -79,7 +91,8 @@ def plan_topics(
 ) -> MirrorPlan:
     """`found` has the source's topics that are wanted or mirrored. No plan deletes anything."""
     plan, mirrored = MirrorPlan(), mirrored_topics(bridge, image)
-    for name in mirrored.keys() - found.keys():
+    ended = {name for name, own in mirrored.items() if image.mirrors[own.topic_id].has_ended(WHOLE_TOPIC)}
+    for name in mirrored.keys() - found.keys() - ended:
         reason = "the topic was deleted at the source, or the login may not see it any more"
         plan.missing[name] = StopMirror(mirrored[name].topic_id, WHOLE_TOPIC, reason)
     for name, theirs in sorted(found.items()):
@@ -90,16 +103,17 @@ def plan_topics(
             continue
         elif theirs.problem:
             plan.problems[name] = theirs.problem
-        elif own is not None and image.mirrors[own.topic_id].source_id != theirs.topic_id:
+        elif own is not None and not image.mirrors[own.topic_id].copies(theirs.topic_id):
             reason = "the topic was made anew at the source"
             plan.commands.append((name, StopMirror(own.topic_id, WHOLE_TOPIC, reason)))
         elif own is not None and theirs.partitions < own.partitions:
             reason = "the topic has fewer partitions at the source, so it was made anew"
             plan.missing[name] = StopMirror(own.topic_id, WHOLE_TOPIC, reason)
         else:
+            source_id = theirs.topic_id if own is None else image.mirrors[own.topic_id].source_id
             try:
                 for command in _changes(stored, theirs, own, defaults, new_id):
-                    whole = ForMirror(bridge.name, bridge.bridge_id, theirs.topic_id, command)
+                    whole = ForMirror(bridge.name, bridge.bridge_id, source_id, command)
                     plan.commands.append((name, whole))
             except InvalidConfig as error:
                 plan.problems[name] = f"a setting of the source is not possible here: {error.message}"
@@ -118,15 +132,30 @@ def _changes(
     if own is not None and count > own.partitions:
         yield CreatePartitions(stored, count)
     present = {**defaults, **(own.configs if own else {})}
-    wanted = {
-        name: _canonical(name, text) for name, text in theirs.settings.items() if name in FOLLOWED_SETTINGS
-    }
+    wanted = {name: text for name, text in theirs.settings.items() if name in FOLLOWED_SETTINGS}
+    if wanted.get("cleanup.policy") in ("", "none"):  # The source deletes nothing.
+        wanted |= {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+    wanted = {name: _nearest(name, text) for name, text in wanted.items()}
     differing = [(name, text) for name, text in wanted.items() if present.get(name) != text]
     if own is None:
         yield CreateTopic(stored, new_id(), count, configs=tuple(differing))
     elif differing:
         changes = (ConfigChange(name, ConfigOperation.SET.value, text) for name, text in differing)
         yield AlterTopicConfigs(stored, tuple(changes))
+
+
+@lru_cache(1024)  # Thousands of topics have the same few values, in every round.
+def _nearest(name: str, text: str) -> str:
+    """The canonical value here that is nearest to the source's. Raises InvalidConfig."""
+    try:
+        return parsed_topic_value(name, text)
+    except InvalidConfig:
+        if name in _WITHOUT_LOSS:
+            return TOPIC_DEFAULTS[name]
+        if name not in _NO_LIMIT or not re.fullmatch("-?[0-9]{1,40}", text):
+            raise
+    lowest = int(TOPIC_SETTINGS[name].minimum or 0)
+    return str(lowest if 0 <= int(text) < lowest else _NO_LIMIT[name])
 
 
 def copier_of(bridge: str) -> str:

@@ -8,9 +8,14 @@ from typing import Final, Literal, NamedTuple
 QUIET_SECONDS: Final = 3.0
 """The source's ends must stand still for this long."""
 
+LEFT_BEHIND: Final = "left behind at the source"
+"""Begins the last lines of a promotion's note. They may name what other tenants have there."""
+
 _NAMED: Final = 10
+_NOTED: Final = 100
 _WAYS_OUT: Final = (
-    "mend that and resume, leave it out of the patterns and delete its mirror, "
+    "mend that and resume, let a stopped partition go on with `resume --accept-gaps TOPIC`, "
+    "leave it out of the patterns and delete its mirror, "
     "or take only what is here with --force"
 )
 
@@ -61,6 +66,12 @@ def grouped(problems: Mapping[str, str]) -> set[str]:
     for name, text in sorted(problems.items()):
         names.setdefault(text, []).append(name)
     return {f"{some_of(each)}: {text}" for text, each in names.items()}
+
+
+def note_of(kinds: Mapping[str, Collection[str]]) -> str:
+    """What the operator must know after a promotion. The source chooses the names, so they are bounded."""
+    lines = (f"{kind}: {some_of((e[:500] for e in names), _NOTED)}" for kind, names in kinds.items() if names)
+    return "; ".join(lines)
 
 
 def some_of(names: Iterable[str], most: int = _NAMED) -> str:

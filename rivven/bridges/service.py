@@ -12,10 +12,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.api.cluster_ids import is_id_of
+from rivven.bridges.access import SourceAccess, access_of
 from rivven.bridges.credentials import opened_properties, sealed_properties
 from rivven.bridges.following import BridgeParts
 from rivven.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
 from rivven.bridges.promotion import Position, some_of
+from rivven.bridges.properties import source_settings
 from rivven.bridges.rule_check import Rules
 from rivven.bridges.source import SourceCluster
 from rivven.bridges.survey import Survey
@@ -41,6 +43,7 @@ class MirrorStatus(Struct, frozen=True):
     lag: int | None
     stopped: bool
     problem: str
+    gaps: list[str]
 
 
 class BridgeStatus(Struct, frozen=True):
@@ -112,6 +115,8 @@ class BridgeService:
         notes = self._warnings(asked, survey.topics)
         if not survey.topics:
             notes.insert(0, "the login sees no topic that matches yet")
+        if source_settings(properties).fixed_token:
+            notes.append("the login's token is fixed, so the bridge waits from its expiry until an update")
         return replace(asked, note="; ".join(notes))
 
     def _warnings(self, bridge: Bridge, found: Collection[str]) -> list[str]:
@@ -172,21 +177,25 @@ class BridgeService:
 
     async def _look(self, bridge: Bridge) -> tuple[Survey, dict[Position, int]]:
         """The source's topics and their ends."""
-        async with _within(_LOOK_SECONDS, bridge):
+        async with _within(_LOOK_SECONDS, bridge.address):
             with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
 
+    async def access(self, properties: Mapping[str, str]) -> SourceAccess:
+        """The ACLs and quotas of a source. It needs no bridge, so that denials can precede the mirrors."""
+        _check_size(properties)
+        async with _within(_TRY_SECONDS, properties.get("bootstrap.servers", "")):
+            with closing(self._connect(properties)) as source:
+                return await access_of(source)
+
     async def _try(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
-        if sum(map(len, (*properties, *properties.values()))) > PROPERTY_CHARACTERS_MAX:
-            raise InvalidRequest(
-                f"the properties of a source have at most {PROPERTY_CHARACTERS_MAX} characters"
-            )
+        _check_size(properties)
         if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
             raise InvalidRequest(
                 "a bridge with a key_id is encrypted: its security.protocol is SSL or SASL_SSL"
             )
-        async with _within(_TRY_SECONDS, bridge):
+        async with _within(_TRY_SECONDS, bridge.address):
             with closing(self._connect(properties)) as source:
                 survey = await Survey.of(source, bridge)
                 # A cluster that was restored or cloned from this one has the same id.
@@ -240,8 +249,13 @@ class BridgeService:
                 if stop and not lag:  # A truncated source may have other records at these offsets.
                     lag = None
                 text = stop or (report.problem if report else "no leader here has answered")
-                rows.append(MirrorStatus(name, index, leader, end, source_end, lag, bool(stop), text))
-                lags += [] if ended and not theirs else [lag]  # A topic made anew is still to be copied.
+                gaps = [gap.text for gap in mirror.gaps.get(index, ())]
+                gaps += ["it stays as it is, and is not copied any further"] * mirror.has_ended(index)
+                rows.append(MirrorStatus(name, index, leader, end, source_end, lag, bool(stop), text, gaps))
+                if not mirror.has_ended(index) and (
+                    theirs or not ended
+                ):  # A topic made anew is to be copied.
+                    lags.append(lag)
         total = None if problem or None in lags else sum(filter(None, lags))
         return BridgeStatus(
             total,
@@ -254,13 +268,18 @@ class BridgeService:
         )
 
 
+def _check_size(properties: Mapping[str, str]) -> None:
+    if sum(map(len, (*properties, *properties.values()))) > PROPERTY_CHARACTERS_MAX:
+        raise InvalidRequest(f"the properties of a source have at most {PROPERTY_CHARACTERS_MAX} characters")
+
+
 @asynccontextmanager
-async def _within(seconds: float, bridge: Bridge) -> AsyncIterator[None]:
+async def _within(seconds: float, address: str) -> AsyncIterator[None]:
     """Whatever the source answers is no fault of this broker, so it gets none of its codes."""
     try:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
-        raise InvalidRequest(f"the source at {bridge.address} did not answer in {seconds:g} s") from None
+        raise InvalidRequest(f"the source at {address} did not answer in {seconds:g} s") from None
     except RivvenError as error:
         raise InvalidRequest(error.message) from None

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
-from rivven.bridges.connection import SourceConnection, SourceFailed
+from rivven.bridges.connection import SourceConnection, SourceFailed, error_name
 from rivven.bridges.login import log_in
 from rivven.bridges.properties import SourceSettings, source_settings
 from rivven.clock import Clock
 from rivven.config.values import Address
 from rivven.core.turns import pausing
+from rivven.errors import ErrorCode
 from rivven.protocol.messages import ListOffsetsRequest, MetadataRequest, MetadataResponse
+from rivven.protocol.messages.group_admin import ListGroupsRequest, ListGroupsResponse
+from rivven.protocol.messages.offsets import OffsetFetchRequest
 from rivven.protocol.schema import Request
 from rivven.text import visible
 from rivven.tls.contexts import client_context, show_certificate
@@ -23,6 +26,9 @@ SOURCE_NODES_MAX = 1_000
 """The nodes that a source may name. Each may cost a connection on every node here."""
 ADDRESSES_PER_TRY = 3
 """A request to any node tries this many. The next one goes on with the others."""
+
+_PURGED_BY_STREAMS = ("-repartition", "-subscription-registration-topic", "-subscription-response-topic")
+"""The repartition topics of Kafka Streams end so. They begin with the id of the application and its group."""
 
 Place = tuple[str, int]
 """A topic of the source and a partition of it."""
@@ -157,6 +163,41 @@ class SourceCluster:
             async for each in pausing(topic.partitions, 1024)
             if not each.error_code and each.offset >= 0 and (topic.name, each.partition_index) in epochs
         }
+
+    async def groups_at(self, node: int) -> list[ListGroupsResponse.ListedGroup]:
+        """The groups that a node coordinates."""
+        listed: ListGroupsResponse = await self.send(ListGroupsRequest(), node)
+        if listed.error_code:
+            raise SourceFailed("protocol", error_name(listed.error_code))
+        return listed.groups
+
+    async def committed(self, node: int, group: str) -> tuple[dict[Place, tuple[int, str]], dict[str, int]]:
+        """A group's offsets with their metadata, and error codes by topic; the group's own is under ""."""
+        answer = await self.send(OffsetFetchRequest(group_id=group, topics=None), node, 7)
+        rows = [(each.name, row) for each in answer.topics for row in each.partitions]
+        codes = {"": answer.error_code} | {name: row.error_code for name, row in rows if row.error_code}
+        offsets = {
+            (name, row.partition_index): (row.committed_offset, row.metadata or "")
+            for name, row in rows
+            if row.committed_offset >= 0
+        }
+        return offsets, {
+            name: code for name, code in codes.items() if code not in (0, ErrorCode.GROUP_ID_NOT_FOUND)
+        }
+
+    async def streams_offsets(self, places: Collection[Place]) -> dict[Place, int]:
+        """For those that are repartition topics of Kafka Streams, what their application has committed."""
+        wanted = [place for place in places if place[0].endswith(_PURGED_BY_STREAMS)]
+        names, found = {name for name, _ in wanted}, dict[Place, int]()
+        for node in list(self.nodes) if wanted else ():
+            async for group in pausing(await self.groups_at(node), 256):
+                if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
+                    offsets, codes = await self.committed(node, group.group_id)
+                    if code := codes.get(""):
+                        raise SourceFailed("protocol", f"the source answers {error_name(code)} for a group")
+                    for place in (each for each in wanted if each[0] in own and each in offsets):
+                        found[place] = min(offsets[place][0], found.get(place, offsets[place][0]))
+        return found
 
 
 def _context_of(settings: SourceSettings) -> ssl.SSLContext:

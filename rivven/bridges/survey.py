@@ -14,11 +14,10 @@ from rivven.bridges.plan import SourceTopic, is_wanted
 from rivven.bridges.promotion import Position
 from rivven.bridges.source import EARLIEST, LATEST, SourceCluster
 from rivven.cluster.metadata.bridges import FOLLOWED_SETTINGS, Bridge
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.messages.configs import DescribeConfigsRequest
-from rivven.protocol.messages.group_admin import ListGroupsRequest
 from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from rivven.protocol.messages.offsets import OffsetFetchRequest
 from rivven.types import Operation, ResourceType
 
 _TOPICS_AT_ONCE: Final = 200
@@ -31,6 +30,8 @@ class SourceGroups:
     """By group, the offsets in mirrored topics with their metadata."""
     active: set[str] = field(default_factory=set)
     """Those of `offsets` that have members at the source."""
+    left: set[str] = field(default_factory=set)
+    """Those that do not match, are share groups, or have offsets only in other topics."""
     failure: str = ""
     """Why some may be missing."""
 
@@ -57,6 +58,12 @@ class Survey:
             reason = f"the source is cluster {made.cluster_id}, but the bridge copies {bridge.source_cluster}"
             raise RivvenError(reason, ErrorCode.INCONSISTENT_CLUSTER_ID)
         return made
+
+    @property
+    def all_topics(self) -> set[str]:
+        """Also those that do not match, but not the source's own."""
+        names = {each.name for each in self._answer.topics if each.name and not each.is_internal}
+        return names.difference(RESERVED_TOPICS)
 
     async def read_settings(self) -> None:
         """Complete `topics`."""
@@ -125,38 +132,29 @@ class Survey:
             try:
                 await self._groups_at(node, topics, found)
             except RivvenError as error:
-                found.failure = f"node {node} of the source does not tell its groups: {error.message}"
+                if copies:
+                    found.failure = f"node {node} of the source does not tell its groups: {error.message}"
 
-        if self._bridge.groups and topics:
+        copies = bool(self._bridge.groups and topics)
+        if copies or self._bridge.state != "following":  # A promotion names the groups that it leaves behind.
             await asyncio.gather(*(ask(broker.node_id) for broker in self._answer.brokers))
         return found
 
     async def _groups_at(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
-        listed = await self._source.send(ListGroupsRequest(), node)
-        if listed.error_code:
-            raise RivvenError(error_name(listed.error_code), ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        for group in listed.groups:
-            if group.protocol_type == "share" or not self._bridge.takes_group(group.group_id):
+        for group in await self._source.groups_at(node):
+            name = group.group_id
+            if group.protocol_type == "share" or not self._bridge.takes_group(name):
+                found.left.add(name)
                 continue
-            answer = await self._source.send(
-                OffsetFetchRequest(group_id=group.group_id, topics=None), node, 7
-            )
-            rows = [
-                (each.name, row) for each in answer.topics if each.name in topics for row in each.partitions
-            ]
-            code = answer.error_code or next((row.error_code for _, row in rows if row.error_code), 0)
-            if code and code != ErrorCode.GROUP_ID_NOT_FOUND:
-                found.failure = (
-                    f"the source does not tell the offsets of {group.group_id}: {error_name(code)}"
-                )
-            elif offsets := {
-                (name, row.partition_index): (row.committed_offset, row.metadata or "")
-                for name, row in rows
-                if row.committed_offset >= 0
-            }:
-                found.offsets[group.group_id] = offsets
+            every, codes = await self._source.committed(node, name)
+            if code := next((code for topic, code in codes.items() if not topic or topic in topics), 0):
+                found.failure = f"the source does not tell the offsets of {name}: {error_name(code)}"
+            elif offsets := {place: each for place, each in every.items() if place[0] in topics}:
+                found.offsets[name] = offsets
                 if group.group_state not in _WITHOUT_MEMBERS:
-                    found.active.add(group.group_id)
+                    found.active.add(name)
+            elif every:
+                found.left.add(name)
 
 
 def _topic(given: MetadataResponse.MetadataResponseTopic) -> SourceTopic:

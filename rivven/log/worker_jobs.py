@@ -19,6 +19,8 @@ JOBS = {
     "answer_ready": "rivven.log.worker_jobs",
     "open_and_validate": "rivven.records.validation",
     "first_unreadable": "rivven.bridges.batches",
+    "key_events": "rivven.bridges.batches",
+    "keys_among": "rivven.bridges.batches",
     "first_offset_with_timestamp": "rivven.records.timestamps",
     "max_timestamp_offset": "rivven.records.timestamps",
     "compaction_begin": "rivven.log.compaction.jobs",

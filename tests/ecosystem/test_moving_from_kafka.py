@@ -8,9 +8,14 @@ import shutil
 from pathlib import Path
 
 import pytest
+import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AclBinding, AclBindingFilter
 
+from rivven.protocol.api import ApiKey
+from rivven.protocol.messages.quotas import AlterClientQuotasRequest as Alter
 from tests.bridges.sites import Site
+from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.ecosystem.installing import java_command
 from tests.ecosystem.manual import Topics
@@ -18,6 +23,7 @@ from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.connection import Connection
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_port
+from tests.shipped.tenants import rivven_as
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
@@ -30,6 +36,8 @@ RECORDS_PER_TRANSACTION = 30
 def source(java, tmp_path_factory):
     directory = tmp_path_factory.mktemp("kafka")
     pki, settings = make_pki(directory / "pki"), {"log.cleaner.backoff.ms": 200}
+    settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    settings["super.users"] = f"User:{ACCOUNT.user};User:ANONYMOUS"
     with ApacheKafka(directory, java.tool_command, pki=pki, settings=settings) as kafka:
         yield Topics(Connection(kafka.secure_addresses[1], pki.ca, ACCOUNT))
 
@@ -41,7 +49,12 @@ def follow(manual, source, heading):
     site, printed = Site(manual.broker), ""
     for language, text in blocks(PAGE, heading):
         if language == "sh":
-            printed += "".join(site.rivven(*shlex.split(line)[1:]) for line in text.splitlines())
+            for words, _, file in (line.partition(" > ") for line in text.splitlines()):
+                done = rivven_as(site.node, None, *shlex.split(words)[1:], cwd=Path.cwd())
+                assert not done.returncode, done.stdout + done.stderr
+                printed += done.stdout + done.stderr
+                if file:
+                    Path(file).write_text(done.stdout)
         else:
             filled = re.sub("|".join(map(re.escape, replaced)), lambda found: replaced[found[0]], text)
             Path(text.split()[1]).write_text(filled)
@@ -81,6 +94,7 @@ def test_a_java_group_and_a_transactional_producer_move_without_a_gap_or_a_doubl
     before = Application(manual, "kafka", source.connection)
     before.goes_on("read", 1000)
 
+    follow(manual, source, "Before you begin")
     follow(manual, source, "1. Bridge")
     before.tool.until(lambda: manual.topics.committed("shipping"))
     assert "orders" in follow(manual, source, "2. Watch")
@@ -93,7 +107,9 @@ def test_a_java_group_and_a_transactional_producer_move_without_a_gap_or_a_doubl
     before.stop("producing")
     assert before.tool.process.wait(120) == 0
     assert source.has_open_transaction("orders")
-    follow(manual, source, "4. Promote")
+    assert re.search(
+        r"aborted here.*: \S+ of producer \d+ \(in orders-", follow(manual, source, "4. Promote")
+    )
     assert stored(manual.topics, "orders") == stored(source, "orders")
     assert not manual.topics.has_open_transaction("orders")
 
@@ -108,6 +124,49 @@ def test_a_java_group_and_a_transactional_producer_move_without_a_gap_or_a_doubl
     after.tool.until(lambda: written <= {*before.said("read"), *after.said("read")})
     assert sorted(before.said("read") + after.said("read")) == sorted(written)
     assert any(value.startswith("kafka") for value in after.said("read"))
+
+
+def test_the_acls_and_quotas_of_kafka_are_applied_here(manual, source, monkeypatch):
+    monkeypatch.chdir(manual.directory)
+    shutil.copy(source.connection.ca, "kafka-ca.pem")
+    words = [
+        ("TOPIC", "sales-", "PREFIXED", "User:CN=shop,O=Acme", "*", "READ", "ALLOW"),
+        ("TOPIC", "sales-", "PREFIXED", "User:CN=shop,O=Acme", "*", "CREATE", "ALLOW"),
+        ("TOPIC", "*", "LITERAL", "User:intern", "10.0.0.1", "ALL", "DENY"),
+        ("GROUP", "odd*", "LITERAL", "User:intern", "*", "DESCRIBE", "ALLOW"),
+        ("TRANSACTIONAL_ID", "no", "LITERAL", "User:*", "*", "WRITE", "ALLOW"),
+        ("BROKER", "kafka-cluster", "LITERAL", "User:intern", "*", "IDEMPOTENT_WRITE", "ALLOW"),
+        ("TOPIC", "sales-eu", "LITERAL", "Team:north", "*", "READ", "DENY"),
+    ]
+    acls = [AclBinding(*each) for each in words]
+    for created in source.admin.create_acls(acls).values():
+        created.result()
+    quotas = [
+        {"entity": {"client-id": None, "user": "shop"}, "values": {"producer_byte_rate": 1_000_000}},
+        {"entity": {"ip": "10.0.0.1"}, "values": {"connection_creation_rate": 5}},
+        {"entity": {"user": "intern"}, "values": {"request_percentage": 12.5}},
+    ]
+    entries = [
+        Alter.EntryData(
+            entity=[
+                Alter.EntityData(entity_type=kind, entity_name=name) for kind, name in each["entity"].items()
+            ],
+            ops=[Alter.OpData(key=key, value=value) for key, value in each["values"].items()],
+        )
+        for each in quotas
+    ]
+    with Client(source.connection) as client:
+        answer = client.call(ApiKey.ALTER_CLIENT_QUOTAS, 1, Alter(entries=entries))
+    assert not any(each.error_code for each in answer.entries)
+
+    until(lambda: follow(manual, source, "Before you begin").count("entity:") == len(quotas), 60)
+    assert "left out (deny Team:north on topic:sales-eu)" in follow(manual, source, "Before you begin")
+    every = AclBindingFilter("ANY", None, "ANY", None, None, "ANY", "ANY")
+    here = manual.topics.admin.describe_acls(every).result()
+    assert {*acls} - {*here} == {acls[-1]}
+    assert {each for each in here if each.principal in {acl.principal for acl in acls}} <= {*acls}
+    exported = yaml.safe_load(rivven_as(manual.broker, None, "export").stdout)["quotas"]
+    assert sorted(exported, key=str) == sorted(quotas, key=str)
 
 
 def bridged(manual, source, topic):
@@ -159,6 +218,9 @@ def test_a_mirror_begins_where_kafka_does_and_stops_for_records_that_were_delete
     site.rivven("bridge", "resume", "b")
     assert "deleted the offsets 20 to 29" in stop_of(site)
     assert manual.topics.end_offsets("clicks") == {0: 20}
+    site.rivven("bridge", "resume", "b", "--accept-gaps", "clicks")
+    assert "the offsets 20 to 29 are missing" in site.rivven("bridge", "promote", "b")
+    assert stored(manual.topics, "clicks") == stored(source, "clicks")
 
 
 def start_old_kafka(manual):
@@ -198,4 +260,7 @@ def test_kafka_2_8_is_a_source_but_its_old_record_format_stops_a_mirror(manual):
     producer = Producer(old.connection.librdkafka())
     producer.produce("ancient", "old")
     assert not producer.flush(120)
-    assert "old record format 1" in stop_of(bridged(manual, old, "ancient"))
+    site = bridged(manual, old, "ancient")
+    assert "old record format 1" in stop_of(site)
+    site.rivven("bridge", "resume", "b", "--accept-gaps", "ancient")
+    assert "the offsets 0 to 0 are missing" in site.rivven("bridge", "promote", "b")

@@ -50,7 +50,7 @@ WAYS = {
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
     "transform output": Way("rivven_connect.transforming"),
     "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
-    "bridge in": Way("rivven.bridges.copy, rivven.bridges.fetching"),
+    "bridge in": Way("rivven.bridges.comparison, rivven.bridges.copy, rivven.bridges.fetching"),
     "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
     "share group": Way(

@@ -538,6 +538,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "bytes",
         ),
         L("offsets that a mirror passes over at once", "bridges.copy:LEAP_MAX", "the partition stops"),
+        L("accepted gaps of a partition", "cluster.metadata.bridges:GAPS_MAX", "older ones are only audited"),
     ),
     "Deployments of transforms": (
         L("outputs of a transform", "http.admin.transform_bodies:OUTPUTS_MAX", "422"),

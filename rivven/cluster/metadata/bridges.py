@@ -26,6 +26,9 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 BRIDGES_LEVEL = 6
 """From this level on, every node understands bridges, and refuses producers on mirrors."""
 
+GAPS_LEVEL = 7
+"""From this level on, every node understands accepted gaps, checkpoints, and a source's later topic id."""
+
 BRIDGES_MAX = 100
 """Each has connections on every node, and series of its own among the metrics."""
 
@@ -34,6 +37,27 @@ BRIDGE_PATTERNS_MAX = 1_000
 
 WHOLE_TOPIC = -1
 """Stands for all partitions in `Mirror.stopped`."""
+
+GAPS_MAX = 16
+"""The newest gaps of a partition that the metadata keeps. The audit trail has all."""
+
+TRUNCATED = "the source was truncated"
+DELETED = "the source has deleted the offsets"
+COMPACTED = "the source has compacted"
+PAUSED = "the bridge was paused"
+
+GapKind = Literal["truncated", "deleted", "compacted", "unreadable", "ended"]
+"""What a partition gives up to go on after a stop. `ended` gives up all that the source still has or gets."""
+
+_GAP_KINDS: dict[str, GapKind] = {
+    TRUNCATED: "truncated",
+    DELETED: "deleted",
+    COMPACTED: "compacted",
+    "the source has the old record format": "unreadable",
+    "the source's batch at offset": "unreadable",
+    "the producer id at offset": "unreadable",
+}
+"""By the beginning of a stop's reason, which is all that is stored of a stop."""
 
 FOLLOWED_SETTINGS = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms"),
@@ -96,6 +120,40 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
         return bool(self.groups and _matcher(self.groups).match(name))
 
 
+class MirrorGap(Struct, frozen=True, omit_defaults=True):
+    """The copy passes over the offsets from `first` to below `end`. It is also the event. Reply: None."""
+
+    topic_id: UUID
+    partition: int
+    cause: GapKind
+    first: int
+    end: int
+    aborts: bool = False
+    """A marker may lie in the gap, so the transactions that are open before it are aborted."""
+
+    @property
+    def text(self) -> str:
+        if self.cause == "compacted":
+            return f"deletions after offset {self.first} may be missing"
+        if self.cause == "truncated":
+            return f"the source was truncated, and its records below offset {self.end} may differ"
+        if self.end == self.first:
+            return f"the source was unreadable when its records below offset {self.end} were compared"
+        return f"the offsets {self.first} to {self.end - 1} are missing ({self.cause} at the source)"
+
+
+class MirrorCheckpoint(Struct, frozen=True, omit_defaults=True):
+    """What the next leader of a partition cannot read from its log. It is also the event. Reply: None."""
+
+    topic_id: UUID
+    partition: int
+    end: int
+    caught_up_ms: int
+    """All that the source had at this time lies below `end`."""
+    last_crc: int = -1
+    """That of the batch before `end`, if compaction cannot change it."""
+
+
 class Mirror(Struct, frozen=True, omit_defaults=True):
     """The topic `topic_id` copies the source's topic of the same local name, and refuses producers."""
 
@@ -108,6 +166,18 @@ class Mirror(Struct, frozen=True, omit_defaults=True):
     starts: tuple[int, ...] = ()
     """Where the source's partitions began when the mirror was made. Later partitions begin at 0."""
     created_ms: int = 0
+    accepted: dict[int, GapKind] = {}
+    """By partition, the gap that the operator has accepted and that the copy has not met again yet."""
+    gaps: dict[int, tuple[MirrorGap, ...]] = {}
+    checkpoints: dict[int, MirrorCheckpoint] = {}
+
+    def copies(self, topic_id: UUID) -> bool:
+        """Whether the source's topic may be the same. Without ids on both sides, only the records tell."""
+        return topic_id == self.source_id or not (topic_id.int and self.source_id.int)
+
+    def has_ended(self, partition: int) -> bool:
+        """Whether the operator has accepted that it stays as it is. It then holds up no promotion."""
+        return "ended" in (self.accepted.get(partition), self.accepted.get(WHOLE_TOPIC))
 
     def start_of(self, partition: int) -> int:
         """A partition that the source has added later begins at 0."""
@@ -159,6 +229,8 @@ class MoveBridge(Struct, frozen=True):
     step: int | None = None
     note: str = ""
     forced: bool = False
+    accept_gaps: tuple[str, ...] = ()
+    """For `resume`: patterns of topics whose stopped partitions go on although records are missing."""
 
 
 class DeleteBridge(Struct, frozen=True):
@@ -174,6 +246,13 @@ class StopMirror(Struct, frozen=True):
     topic_id: UUID
     partition: int
     reason: str
+
+
+class AdoptSourceId(Struct, frozen=True):
+    """An upgrade of the source has given an id to a topic that had none. Reply: None."""
+
+    topic_id: UUID
+    source_id: UUID
 
 
 class ForMirror(Struct, frozen=True):
@@ -194,11 +273,13 @@ class Bridges:
         struct_codec(BridgeDropped, "bridge-dropped", "name"),
         struct_codec(Mirror, "mirror", "topic_id"),
         struct_codec(StopMirror, "mirror-stopped", "topic_id"),
+        struct_codec(MirrorGap, "mirror-gap", "topic_id"),
+        struct_codec(MirrorCheckpoint, "mirror-checkpoint", "topic_id"),
         struct_codec(MirrorDropped, "mirror-dropped", "topic_id"),
     )
     commands: ClassVar[tuple[type, ...]] = (
         *(CreateBridge, ChangeBridge, MoveBridge, DeleteBridge),
-        *(StopMirror, ForMirror),
+        *(StopMirror, ForMirror, MirrorGap, MirrorCheckpoint, AdoptSourceId),
     )
 
     def __init__(self) -> None:
@@ -225,9 +306,11 @@ class Bridges:
             if mirror is None or command.partition in mirror.stopped:
                 return (), None
             return (command,), None
+        if isinstance(command, MirrorGap | MirrorCheckpoint | AdoptSourceId):
+            return self._noted(command, image), None
         bridge = self.bridge(command.name, command.bridge_id)
         if isinstance(command, MoveBridge):
-            return self._move(bridge, command, now_ms)
+            return self._move(bridge, command, image, now_ms)
         if isinstance(command, DeleteBridge):
             if not self.mirrors_of(bridge.name):
                 return (BridgeDropped(bridge.name),), None
@@ -237,6 +320,43 @@ class Bridges:
         changed = replace(bridge, **{field: value for field, value in given.items() if value is not None})
         _check_patterns(changed)
         return (() if changed == bridge or command.validate_only else (changed,)), changed
+
+    def _noted(self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image) -> tuple[Any, ...]:
+        image.of(Nodes).require_level(GAPS_LEVEL, "gaps and checkpoints of mirrors")
+        if (mirror := self.mirrors.get(command.topic_id)) is None:
+            return ()
+        if isinstance(command, AdoptSourceId):
+            return () if mirror.source_id.int else (replace(mirror, source_id=command.source_id),)
+        return (command,)
+
+    def stops_matching(
+        self, bridge: Bridge, patterns: tuple[str, ...], image: Image
+    ) -> dict[tuple[UUID, int], str]:
+        """The reasons of the stops that a `resume` with these patterns accepts."""
+        names = {topic.topic_id: name for name, topic in image.of(Topics).by_name.items()} if patterns else {}
+        return {
+            (mirror.topic_id, partition): reason
+            for mirror in (self.mirrors_of(bridge.name) if patterns else ())
+            if _matcher(patterns).match(names[mirror.topic_id].removeprefix(bridge.prefix))
+            for partition, reason in mirror.stopped.items()
+            if not mirror.has_ended(partition)
+        }
+
+    def _resumed(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
+        stops = self.stops_matching(bridge, patterns, image)
+        if patterns:
+            image.of(Nodes).require_level(GAPS_LEVEL, "accepted gaps")
+            if not stops:
+                raise InvalidRequest("no topic that matches has a stopped partition, so there is no gap")
+        for mirror in self.mirrors_of(bridge.name):
+            accepted = mirror.accepted | {
+                partition: gap_kind(reason)
+                for partition, reason in mirror.stopped.items()
+                if (mirror.topic_id, partition) in stops and not reason.startswith(PAUSED)
+            }
+            if mirror.stopped:
+                ended = {key: text for key, text in mirror.stopped.items() if accepted.get(key) == "ended"}
+                yield replace(mirror, stopped=ended, accepted=accepted)
 
     def _new(self, asked: Bridge, image: Image, now_ms: int) -> Bridge:
         image.of(Nodes).require_level(BRIDGES_LEVEL, "bridges")
@@ -253,7 +373,7 @@ class Bridges:
             image.of(Realms).check_open(asked.realm)
         return replace(asked, prefix=prefix, since_ms=now_ms)
 
-    def _move(self, bridge: Bridge, command: MoveBridge, now_ms: int) -> Decided:
+    def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
         if command.step not in (None, bridge.step):
             raise RivvenError("the bridge has changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
         state, mirrors = command.state, self.mirrors_of(bridge.name)
@@ -266,7 +386,7 @@ class Bridges:
         if state == "closing":
             moved = replace(moved, forced=command.forced)
         elif state == "following" and command.step is None:
-            events += [replace(mirror, stopped={}) for mirror in mirrors if mirror.stopped]
+            events += self._resumed(bridge, command.accept_gaps, image)
         elif state == "promoted":
             events += [MirrorDropped(mirror.topic_id) for mirror in mirrors]
             moved = replace(moved, sealed={})
@@ -308,13 +428,32 @@ class Bridges:
             case Mirror():
                 self.mirrors[event.topic_id] = event
             case StopMirror(topic_id, partition, reason):
-                mirror = self.mirrors[topic_id]
-                self.mirrors[topic_id] = replace(mirror, stopped={**mirror.stopped, partition: reason})
+                self._change(event, stopped={**self.mirrors[topic_id].stopped, partition: reason})
+            case MirrorGap(topic_id, partition):
+                gaps = self.mirrors[topic_id].gaps
+                others = (
+                    e for e in gaps.get(partition, ()) if (e.cause, e.first) != (event.cause, event.first)
+                )
+                self._change(event, gaps={**gaps, partition: (*others, event)[-GAPS_MAX:]})
+            case MirrorCheckpoint(topic_id, partition):
+                self._change(event, checkpoints={**self.mirrors[topic_id].checkpoints, partition: event})
             case MirrorDropped(topic_id):
                 del self.mirrors[topic_id]
 
+    def _change(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
+        """The leader has tried the partition again, so an accepted gap is used up or was not needed."""
+        mirror = self.mirrors[event.topic_id]
+        kept = {
+            key: kind for key, kind in mirror.accepted.items() if key != event.partition or kind == "ended"
+        }
+        self.mirrors[event.topic_id] = replace(mirror, accepted=kept, **fields)
+
     def events(self) -> Iterator[Any]:
         return iter([*self.by_name.values(), *self.mirrors.values()])
+
+
+def gap_kind(reason: str) -> GapKind:
+    return next((kind for start, kind in _GAP_KINDS.items() if reason.startswith(start)), "ended")
 
 
 @lru_cache(2 * BRIDGES_MAX)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import to_builtins
 from pydantic import BaseModel, Field
@@ -13,6 +13,7 @@ from rivven.api.rules import Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.bridges import (
     BRIDGE_PATTERNS_MAX,
+    WHOLE_TOPIC,
     Bridge,
     Bridges,
     BridgeState,
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 _Patterns = Annotated[list[str], Field(max_length=BRIDGE_PATTERNS_MAX)]
 _Label = Annotated[str, Field(max_length=256)]
+_STOPS_AUDITED = 100
 _PROPERTIES = "How to reach the source and log in, in librdkafka's names. Files are given by their content."
 
 
@@ -51,6 +53,24 @@ class BridgeUpdate(Input):
     groups: _Patterns | None = None
     key_id: _Label | None = Field(default=None, description="It changes only with `properties`.")
     validate_only: bool = False
+
+
+class BridgeResumption(Input):
+    accept_gaps: list[_Label] = Field(
+        default=[],
+        max_length=BRIDGE_PATTERNS_MAX,
+        description="Patterns of topics whose stopped partitions go on although records are missing.",
+    )
+
+
+class SourceAccessRequest(Input):
+    properties: dict[str, str] = Field(description=_PROPERTIES, repr=False)
+
+
+class SourceAccessInfo(BaseModel):
+    acls: list[dict[str, Any]] = Field(description="As in a file for `rivven apply`.")
+    quotas: list[dict[str, Any]] = Field(description="As in a file for `rivven apply`.")
+    warnings: list[str] = Field(description="What is left out, and why.")
 
 
 class BridgePromotion(Input):
@@ -88,6 +108,7 @@ class MirrorPartitionInfo(BaseModel):
     lag: int | None
     stopped: bool = Field(description="It is not copied until the bridge is resumed.")
     problem: str
+    gaps: list[str] = Field(description="What it lacks, as the operator has accepted.")
 
 
 class BridgeStatusInfo(BridgeInfo):
@@ -156,6 +177,22 @@ class _BridgeHandlers:
         command = MoveBridge(bridge.name, bridge.bridge_id, "closing" if forced else state, forced=forced)
         return self._shown(await self._metadata.submit(command))
 
+    async def resume(self, call: AdminRequest) -> BridgeInfo:
+        bridge, image = self._named(call), self._metadata.image
+        patterns = () if call.body is None else tuple(call.body.accept_gaps)
+        stops = [
+            local(image.topics_by_id[topic_id].name)
+            + ("" if index == WHOLE_TOPIC else f"-{index}")
+            + f": {text}"
+            for (topic_id, index), text in image.of(Bridges).stops_matching(bridge, patterns, image).items()
+        ]
+        call.outcome = {"stops": stops[:_STOPS_AUDITED]} if patterns else {}
+        command = MoveBridge(bridge.name, bridge.bridge_id, "following", accept_gaps=patterns)
+        return self._shown(await self._metadata.submit(command))
+
+    async def access(self, call: AdminRequest) -> SourceAccessInfo:
+        return SourceAccessInfo(**to_builtins(await self._service().access(call.body.properties)))
+
     async def delete(self, call: AdminRequest) -> None:
         bridge = self._named(call)
         await self._metadata.submit(DeleteBridge(bridge.name, bridge.bridge_id))
@@ -186,13 +223,21 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             target="cluster", names=lambda call: f"bridge:{call.body.name}",
             summary="Try a source, and create a bridge from it",
         ),
+        change("export")(
+            "POST", "/v1/bridge-exports", handler=own.access, request=SourceAccessRequest,
+            response=SourceAccessInfo, target="cluster", concerns=None,
+            facts=lambda call: {
+                "operation": "export", "address": call.body.properties.get("bootstrap.servers", "")[:256],
+            },
+            summary="Read the ACLs and quotas of a source, for `rivven apply`",
+        ),
         change("update")(
             "PATCH", one, handler=own.update, request=BridgeUpdate,
             summary="Replace a bridge's credentials or patterns",
         ),
         change("pause")("POST", f"{one}/pause", handler=partial(own.move, "paused"), summary="Stop copying"),
         change("resume")(
-            "POST", f"{one}/resume", handler=partial(own.move, "following"),
+            "POST", f"{one}/resume", handler=own.resume, request=BridgeResumption, optional_body=True,
             summary="Go on copying, and try stopped partitions again",
         ),
         change("promote")(

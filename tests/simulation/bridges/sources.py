@@ -83,19 +83,20 @@ class ModelPartition:
         self.batches.append(batch)
         self.end += size
 
-    def produce(self, size=None, producer=None):
-        """Producers 0 and 1 are transactional, 2 is idempotent."""
+    def produce(self, size=None, producer=None, key=None):
+        """Producers 0, 1 and 7 are transactional, 2 is idempotent. Only a caller chooses 7."""
         random, records = self.random, []
         producer = random.choice((-1, 0, 1, 2)) if producer is None else producer
         for offset in range(self.end, self.end + (size or random.randint(1, 4))):
             self.count += 1
             value = random.choice((b"%d " % self.count * random.choice((1, 1, 200)),) * 3 + (None,))
-            records.append(Record(offset, self.world.now_ms(), b"%d" % random.randrange(12), value))
-        if producer in (0, 1):
+            own, value = (key, value or b"kept") if key else (b"%d" % random.randrange(12), value)
+            records.append(Record(offset, self.world.now_ms(), own, value))
+        if producer in (0, 1, 7):
             self.open.setdefault(producer, self.end)
         fields = {
             "producer": producer,
-            "transactional": producer in (0, 1),
+            "transactional": producer in (0, 1, 7),
             "codec": random.choice((0, 1, 4)),
         }
         self.add(len(records), records=tuple(records), **fields)
@@ -240,6 +241,10 @@ class SimulatedSource:
             except RivvenError:
                 continue
         return found
+
+    async def streams_offsets(self, places):
+        known = self.world.streams_offsets
+        return {place: known[place] for place in places if place in known}
 
     async def send(self, request, newest, reserve):
         await self.travel()

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from uuid import UUID
 
 import pytest
 
-from rivven.bridges import batches
+from rivven.bridges import batches, comparison
+from rivven.bridges.comparison import KeyComparison
 from rivven.bridges.copy import PartitionCopy
-from rivven.cluster.metadata.bridges import Mirror
+from rivven.cluster.metadata.bridges import Bridges, Mirror
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.errors import RivvenError
@@ -26,7 +28,7 @@ from rivven.records.batch import (
 from rivven.records.control import Marker
 from rivven.rules.rule import DataRule, Validate
 from tests.seeds import seeds
-from tests.simulation.bridges.sources import ModelPartition, OwnPartition, committed
+from tests.simulation.bridges.sources import ModelPartition, OwnPartition, SimulatedSource, committed
 from tests.simulation.bridges.world import MirrorWorld
 
 SEEDS = seeds(1)
@@ -203,6 +205,10 @@ async def with_expiring_tombstones(history):
     await history.settle()
     if not (compacts and world.skipped_ms > HOUR_MS and "deletions may be missing" in world.stop_of("t")):
         await history.expect_the_source()
+        return
+    world.accept_gaps("t")
+    await history.settle()
+    assert not world.stop_of("t") and [gap.cause for gap in world.gaps_of("t")] == ["compacted"]
 
 
 async def held_up_by_a_rule(history):
@@ -231,7 +237,7 @@ async def held_up_by_a_rule(history):
     await history.expect_the_source()
 
 
-async def harmed(history, harm, reason, *, restarts=True):
+async def harmed(history, harm, reason, *, restarts=True, before_harm=None):
     """The source loses what the mirror has or needs, while the mirror does not look. Nothing changes here."""
     world = history.world
     await history.begin()
@@ -239,8 +245,10 @@ async def harmed(history, harm, reason, *, restarts=True):
     history.end_transactions()
     for _ in range(5):
         history.source.produce(producer=-1)
+    if before_harm:
+        await before_harm(history)
     await history.settle()
-    before = await world.batches(world.leader("t"))
+    before = await stored(history)
     world.source_is_down = True
     await asyncio.sleep(1)
     harm(history.source)
@@ -249,7 +257,95 @@ async def harmed(history, harm, reason, *, restarts=True):
             world.kill(node)
     await history.settle()
     assert reason in world.stop_of("t")
-    assert b"".join(await world.batches(world.leader("t"))) == b"".join(before)
+    assert await stored(history) == before
+
+
+async def stored(history):
+    """Replicas may end the gaps of compaction with different empty batches."""
+    leader = history.world.leader("t")
+    data = b"".join(await history.world.batches(leader))
+    kept = [(at, h) for at, h in iterate_batches(data) if h.record_count or not history.compacted]
+    return leader.log_end_offset, [data[at : at + header.size_bytes] for at, header in kept]
+
+
+async def going_on(history, harm, reason, **more):
+    """Only an accepted gap ends the stop. The mirror then has all but what that gap names."""
+    world, source = history.world, history.source
+    await harmed(history, harm, reason, **more)
+    kept = await world.read_committed(world.leader("t"))
+    world.move("t", "following")
+    await history.settle()
+    assert reason in world.stop_of("t") and not world.gaps_of("t")
+    world.accept_gaps("t")
+    for _ in range(15):
+        source.produce(producer=-1)
+    await history.live(15, "t", tidy=False)
+    history.end_transactions()
+    await history.settle()
+    assert not world.stop_of("t")
+    [gap] = world.gaps_of("t")
+    later = {offset: each for offset, each in committed(source.history).items() if offset >= gap.end}
+    await history.expect(kept | later, start=source.start)
+
+
+async def leave_a_transaction_open(history):
+    history.source.produce(producer=7, key=b"open")
+
+
+async def purged(history):
+    """Kafka Streams deletes what it has processed, and with it the marker of a transaction."""
+    world, source = history.world, history.source
+    await history.begin()
+    await history.live(20, "t")
+    await leave_a_transaction_open(history)
+    await history.settle()
+    world.source_is_down = True
+    await asyncio.sleep(1)
+    history.end_transactions()
+    source.produce(producer=-1)
+    world.streams_offsets["t", 0] = source.end
+    source.delete_before(source.end)
+    await history.live(history.random.choice((0, 20)), "t")
+    history.end_transactions()
+    await history.settle()
+    await history.expect_the_source()
+
+
+async def less_compacted(history):
+    """The source's next leader has records that the mirror never got, and whose successors lie ahead."""
+    world, source = history.world, history.source
+    for _ in range(20):
+        source.produce(producer=-1)
+    source.add(2, records=tuple(Record(source.end + at, 1, key, b"v") for at, key in enumerate((b"a", b"b"))))
+    copied_end = source.end
+    source.produce(1, producer=-1, key=b"b")
+    source.compact()
+    source.batches, source.end = source.batches[:-1], copied_end
+    await world.mirror("t", source, **history.configs)
+    await history.settle()
+    source.batches, source.end = [*source.history], copied_end + 1
+    source.elect()
+    await history.settle()
+    await history.expect_the_source()
+
+
+async def idle(history):
+    """A long time without records, and then a short one without the mirror, in which the source compacts."""
+    world, source = history.world, history.source
+    await history.begin()
+    await history.live(20, "t")
+    history.end_transactions()
+    source.produce(producer=-1)
+    await history.settle()
+    world.skipped_ms = 3 * HOUR_MS
+    await asyncio.sleep(2)
+    for node in world.ids:
+        world.kill(node)
+    for _ in range(60):
+        source.produce(producer=-1)
+    source.compact()
+    await history.settle()
+    await history.expect_the_source()
 
 
 def truncate(source):
@@ -262,17 +358,46 @@ def truncate(source):
         source.produce(random.choice((batch.last - batch.base + 1,) * 3 + (None,)), producer=-1)
 
 
-def truncate_and_compact(source):
-    """Only the leader epoch tells, because the batch that would be compared is gone."""
+def truncate_and_delete(source):
+    """Only the leader epoch tells, because all that would be compared is gone."""
+    end = source.end
     source.truncate(2)
     source.elect()
-    for _ in range(100):
-        source.produce(producer=-1)
+    while source.end <= end:
+        source.produce(1, producer=-1)
+    source.delete_before(end)
+
+
+async def write_own_keys(history):
+    for key in (b"first", b"second"):
+        history.source.produce(1, producer=-1, key=key)
+
+
+def regrow_and_compact(source, keys):
+    """It keeps its leader epoch, and compaction removes the batch that the mirror ends with."""
+    source.truncate(2)
+    for key in keys:
+        source.produce(1, producer=-1, key=key)
     source.compact()
+
+
+async def delete_all(history):
+    await history.settle()
+    history.source.delete_before(history.source.end)
+
+
+def restore_and_regrow(source):
+    """The mirror has no record left to compare."""
+    source.start, source.batches = source.history[-3].base, source.history[-3:]
+    end = source.end
+    source.truncate(2)
+    while source.end <= end:
+        source.produce(1, producer=-1)
 
 
 def delete_ahead(source):
     end = source.end
+    source.end_transaction(7)
     for _ in range(3):
         source.produce(producer=-1)
     source.delete_before(source.random.randint(end + 1, source.end))
@@ -289,8 +414,9 @@ def damage(source):
 
 
 def write_old_format(source):
-    source.produce(producer=-1)
-    source.damaged[source.end - 1] = source.batches[-1].base.to_bytes(8) + (22).to_bytes(4) + bytes(22)
+    for _ in range(source.random.choice((1, 12))):
+        source.produce(1, producer=-1)
+        source.damaged[source.end - 1] = source.batches[-1].base.to_bytes(8) + (22).to_bytes(4) + bytes(22)
 
 
 def make_anew(source):
@@ -359,16 +485,36 @@ async def chained(history):
     assert len(set(last[-8:])) == 8
 
 
+def regrown(*keys):
+    harm = partial(regrow_and_compact, keys=keys)
+    return lambda history: harmed(history, harm, "truncated", before_harm=write_own_keys)
+
+
 SCENARIOS = {
     "following": (following, False),
     "compaction": (following, True),
     "tombstones": (with_expiring_tombstones, True),
-    "truncation": (lambda history: harmed(history, truncate, "truncated"), False),
-    "epochs": (lambda history: harmed(history, truncate_and_compact, "truncated", restarts=False), True),
-    "retention": (lambda history: harmed(history, delete_ahead, "before they were copied"), False),
+    "truncation": (lambda history: going_on(history, truncate, "truncated"), False),
+    "epochs": (lambda history: harmed(history, truncate_and_delete, "truncated", restarts=False), False),
+    "lost keys": (regrown(b"hot", b"hot", b"hot"), True),
+    "other keys": (regrown(b"new", b"first", b"first", b"second"), True),
+    "other values": (regrown(b"first", b"second"), True),
+    "emptied": (
+        lambda history: harmed(history, restore_and_regrow, "truncated", before_harm=delete_all),
+        False,
+    ),
+    "less compacted": (less_compacted, True),
+    "idle": (idle, True),
+    "purged": (purged, False),
+    "retention": (
+        lambda history: going_on(
+            history, delete_ahead, "before they were copied", before_harm=leave_a_transaction_open
+        ),
+        False,
+    ),
     "anew": (lambda history: harmed(history, make_anew, "made anew"), False),
-    "damage": (lambda history: harmed(history, damage, "corrupt"), False),
-    "format": (lambda history: harmed(history, write_old_format, "old record format"), False),
+    "damage": (lambda history: going_on(history, damage, "corrupt"), False),
+    "format": (lambda history: going_on(history, write_old_format, "old record format"), False),
     "rules": (held_up_by_a_rule, False),
     "promotion": (promoting, False),
     "chain": (chained, False),
@@ -407,7 +553,7 @@ def _without_epoch(copy, position=PartitionCopy.position):
     return position(copy)._replace(last_epoch=-1)
 
 
-def _begins_at_the_start(copy, asked, earliest, _latest):
+def _begins_at_the_start(copy, asked, earliest, *_):
     copy.compared, copy.begin = True, earliest
 
 
@@ -420,12 +566,32 @@ async def _remembers_its_rules(copy, *given, store=PartitionCopy._store):
         del copy._rules
 
 
+async def _knows_none(*_):
+    return {}
+
+
+async def _agrees(*_):
+    return True
+
+
+def _resume_accepts(bridges, bridge, patterns, image, resumed=Bridges._resumed):
+    stopped = any(mirror.stopped for mirror in bridges.mirrors.values())
+    return resumed(bridges, bridge, ("*",) if stopped else patterns, image)
+
+
 _REAL_BEGIN = PartitionCopy._begin.fget
 SWITCHED_OFF = {
     "the comparison": ("truncation", [(PartitionCopy, "_compare", _passes)]),
-    "the checksum in the comparison": ("truncation", [(batches, "are_same", lambda *_: True)]),
+    "the checksum in the comparison": ("other values", [(batches, "are_same", lambda *_: True)]),
     "the source's epoch": ("epochs", [(PartitionCopy, "position", _without_epoch)]),
-    "the age of tombstones": ("tombstones", [(PartitionCopy, "_check_tombstones", lambda *_: None)]),
+    "the comparison of keys": ("other keys", [(KeyComparison, "take", _agrees)]),
+    "later records for missing keys": ("lost keys", [(comparison, "_live_keys", lambda *_: {})]),
+    "the checksum in a checkpoint": ("emptied", [(PartitionCopy, "_saved_crc", -1)]),
+    "the time in a checkpoint": ("idle", [(PartitionCopy, "checkpoint_due", None)]),
+    "the offsets of Kafka Streams": ("purged", [(SimulatedSource, "streams_offsets", _knows_none)]),
+    "the aborts in a gap": ("purged", [(PartitionCopy, "_aborts", lambda _: [])]),
+    "asking for a gap": ("retention", [(Bridges, "_resumed", _resume_accepts)]),
+    "the age of tombstones": ("tombstones", [(PartitionCopy, "_check_outdated", lambda *_: None)]),
     "the length of a pause": ("tombstones", [(PartitionCopy, "_check_pause", lambda *_: None)]),
     "the source's start": (
         "retention",

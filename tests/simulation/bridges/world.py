@@ -29,6 +29,7 @@ class MirrorWorld(World):
         super().__init__(seed)
         self.thread_write_bytes = (1, 500, 20_000)
         self.sources, self.source_is_down, self.quota = {}, False, None
+        self.streams_offsets = {}
         self.rules, self.while_judging = (), lambda: None
         self.fetch_version = self.random.choice((12, 17))
         self.skipped_ms, decide = 0, self.machine.decide
@@ -60,6 +61,7 @@ class MirrorWorld(World):
                 lambda _topic: self.rules,
                 lambda _topic, rules: ModelRules(self, rules),
             ),
+            lambda *_: None,
         )
         process.mirroring.start()
 
@@ -80,6 +82,12 @@ class MirrorWorld(World):
 
     def move(self, name, state):
         self.decide(MoveBridge(name, self.bridge(name).bridge_id, state))
+
+    def accept_gaps(self, name):
+        self.decide(MoveBridge(name, self.bridge(name).bridge_id, "following", accept_gaps=(name,)))
+
+    def gaps_of(self, name):
+        return self.image.mirrors[self.image.topics[name].topic_id].gaps.get(0, ())
 
     def stop_of(self, name):
         mirror = self.image.mirrors.get(self.image.topics[name].topic_id)

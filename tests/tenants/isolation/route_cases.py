@@ -271,6 +271,7 @@ OPERATORS = {
     "POST /v1/cluster/topics/{topic}/replicas",
     "GET /v1/bridges",
     "POST /v1/bridges",
+    "POST /v1/bridge-exports",
     "GET /v1/bridges/{name}",
     "PATCH /v1/bridges/{name}",
     "DELETE /v1/bridges/{name}",

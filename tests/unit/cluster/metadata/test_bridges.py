@@ -9,11 +9,17 @@ from rivven.bridges.credentials import opened_properties, sealed_properties
 from rivven.bridges.plan import NAME_TAKEN, SourceTopic, is_copied, is_wanted, plan_topics
 from rivven.bridges.promotion import QUIET_SECONDS, all_closed, grouped, promotion_step
 from rivven.cluster.metadata.bridges import (
+    GAPS_LEVEL,
+    GAPS_MAX,
+    WHOLE_TOPIC,
+    AdoptSourceId,
     Bridge,
     Bridges,
     ChangeBridge,
     CreateBridge,
     DeleteBridge,
+    MirrorCheckpoint,
+    MirrorGap,
     MoveBridge,
     StopMirror,
 )
@@ -25,7 +31,9 @@ from rivven.cluster.metadata.commands import (
     DeleteTopic,
 )
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.cluster.metadata.realms import CreateTenant, DropRealm, Tenant
+from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.errors import RivvenError
 from rivven.groups.events import CommittedOffset
 
@@ -96,6 +104,89 @@ def test_a_topic_that_is_gone_or_new_at_the_source_stops_until_a_resume(machine,
     assert machine.image.mirrors[mirrored].stopped
     move(machine, "following")
     assert not machine.image.mirrors[mirrored].stopped
+
+
+def test_a_source_may_get_topic_ids_node_by_node(machine):
+    run(machine, CreateBridge(WEST))
+    follow(machine, orders=SourceTopic(UUID(int=0), 1))
+    follow(machine, orders=SourceTopic(THEIRS, 2))
+    topic = machine.image.topics["orders"]
+    run(machine, AdoptSourceId(topic.topic_id, THEIRS))
+    run(machine, AdoptSourceId(topic.topic_id, other := uuid4()))
+    follow(machine, orders=SourceTopic(UUID(int=0), 3))
+    assert machine.image.topics["orders"].partitions == 3
+    assert not machine.image.mirrors[topic.topic_id].stopped
+    follow(machine, orders=SourceTopic(other, 3))
+    assert "made anew" in machine.image.mirrors[topic.topic_id].stop_of(0)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours"),
+    [
+        ({"delete.retention.ms": "-1"}, {"delete.retention.ms": LONG_MAX}),
+        ({"segment.ms": "-1", "segment.bytes": 2**32}, {"segment.ms": LONG_MAX, "segment.bytes": INT_MAX}),
+        ({"retention.ms": "-5", "retention.bytes": "-2"}, {"retention.ms": -1}),
+        ({"segment.ms": "0", "max.compaction.lag.ms": 2**64}, {"segment.ms": 1}),
+        ({"compression.type": "none", "min.cleanable.dirty.ratio": "-1"}, {}),
+        ({"cleanup.policy": "", "retention.ms": "1000"}, {"retention.ms": -1}),
+    ],
+)
+def test_a_value_that_is_not_possible_here_becomes_the_nearest(machine, theirs, ours):
+    run(machine, CreateBridge(WEST))
+    found = SourceTopic(THEIRS, 1, {name: str(value) for name, value in theirs.items()})
+    assert not follow(machine, orders=found).problems
+    assert machine.image.topics["orders"].configs == {name: str(value) for name, value in ours.items()}
+    assert not follow(machine, orders=found).commands
+
+
+@pytest.mark.parametrize("name", ["cleanup.policy", "retention.ms"])
+def test_a_value_that_decides_what_is_deleted_is_never_guessed(machine, name):
+    run(machine, CreateBridge(WEST))
+    assert name in follow(machine, orders=SourceTopic(THEIRS, 1, {name: "sometimes"})).problems["orders"]
+
+
+def test_an_accepted_gap_holds_for_one_stop_of_the_named_topic(machine, mirrored):
+    def accept(reason, partition=0):
+        run(machine, StopMirror(mirrored, partition, reason))
+        move(machine, "following", accept_gaps=("ord*",))
+        return machine.image.mirrors[mirrored]
+
+    run(machine, StopMirror(mirrored, 0, "the bridge was paused for long"))
+    with pytest.raises(RivvenError, match="no gap"):
+        move(machine, "following", accept_gaps=("other",))
+    assert not accept("").accepted
+    gaps = [MirrorGap(mirrored, 0, "deleted", first, first + 1) for first in range(GAPS_MAX + 1)]
+    for used in (
+        MirrorCheckpoint(mirrored, 0, 5, 7),
+        *gaps,
+        StopMirror(mirrored, 0, "the bridge was paused"),
+    ):
+        assert accept("the source has deleted the offsets 1 to 2").accepted == {0: "deleted"}
+        run(machine, used)
+        assert not machine.image.mirrors[mirrored].accepted
+    assert machine.image.mirrors[mirrored].gaps == {0: tuple(gaps[1:])}
+
+    assert accept("the topic was made anew at the source", WHOLE_TOPIC).has_ended(1)
+    move(machine, "following")
+    assert machine.image.mirrors[mirrored].stop_of(1) and not follow(machine).missing
+    copy = MetadataImage()
+    for event in machine.snapshot():
+        copy.apply(machine.decode(machine.encode(event)))
+    assert copy.mirrors == machine.image.mirrors
+
+
+def test_gaps_and_checkpoints_wait_for_the_cluster_level(machine, mirrored):
+    run(machine, StopMirror(mirrored, 0, "a reason"))
+    nodes = machine.image.of(Nodes)
+    nodes.by_id[1], nodes.level = Node(1, 1, "", ""), GAPS_LEVEL - 1
+    for command in (
+        MoveBridge("west", ID, "following", accept_gaps=("*",)),
+        MirrorGap(mirrored, 0, "deleted", 1, 2),
+        MirrorCheckpoint(mirrored, 0, 1, 2),
+        AdoptSourceId(mirrored, THEIRS),
+    ):
+        with pytest.raises(RivvenError, match=f"cluster level {GAPS_LEVEL}"):
+            run(machine, command)
 
 
 def test_a_promotion_can_be_repeated_and_only_its_last_step_ends_the_mirrors(machine, mirrored):

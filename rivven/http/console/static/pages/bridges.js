@@ -16,6 +16,7 @@ async function withProblems(part) {
       problem,
       ...Object.entries(topic_problems).map(([topic, text]) => `${topic}: ${text}`),
       ...partitions.map((each) => each.problem && `${each.topic}-${each.partition}: ${each.problem}`),
+      ...partitions.flatMap((each) => (each.gaps ?? []).map((gap) => `${each.topic}-${each.partition}: accepted: ${gap}`)),
     ].filter(Boolean);
   }));
   return found;
