@@ -211,7 +211,7 @@ class Operator:
                 await leader.remote.delete_records(offset) if leader.remote else None
 
     def switch_tiering(self, site, name):
-        """Turning it off gives up what is only in the bucket. A backup keeps the rest."""
+        """Turning it off counts as giving up all records of the topic so far."""
         topic = site.image.topics[name]
         if tiered := topic.configs["remote.storage.enable"] == "true":
             ends = [each.offset + 1 for each in site.acknowledged if each.topic_id == topic.topic_id]
