@@ -107,14 +107,15 @@ class Capture:
         followed = self._followed = FollowedTables(
             self._name, self._settings, self._transforms, self._catalog, position
         )
-        # Before the slot is made, so that a run that finds it after a crash knows it for its own.
-        self._commit()
+        if position.tables:  # If the next look stops the source, the remedy must count as a change.
+            self._commit()
         look = followed.look()
         for warning in look.found.warnings:
             _log.warning(warning)
         followed.choose(look.found)
         self._make_topics(look.found.topics)
-        self._commit()  # A table is forgotten before it leaves the publication.
+        # Before the slot is made, so that a run that finds it after a crash knows it for its own.
+        self._commit()
         self._look = look = followed.publish(look)
         if look.found.topics.keys() != self._topics.keys():
             raise NewRunNeeded
@@ -210,13 +211,14 @@ class Capture:
         self._status.enter("snapshot")
         self._in_snapshot = True
         with closing(Snapshot(self._settings, self._outbox, self._stop)) as snapshot:
-            with self._heartbeats(streaming):
+            with self._beside(snapshot, streaming):
                 snapshot.begin(tables, self._catalog, self._waiting)
             if streaming:
                 while not self._has_reached(snapshot.lsn):
-                    self._step()
+                    if self._step():
+                        snapshot.give_way(self._catalog)
                 self._commit()
-            with self._heartbeats(streaming):
+            with self._beside(snapshot, streaming):
                 for done, table in enumerate(tables, 1):
                     _log.info("the source takes a snapshot", table=table.name)
                     estimate = self._catalog.estimated_rows(table)
@@ -226,13 +228,14 @@ class Capture:
         self._in_snapshot = False
 
     @contextmanager
-    def _heartbeats(self, streaming: bool) -> Iterator[None]:
-        """The database ends a stream that is silent for a minute. The caller leaves the stream alone."""
+    def _beside(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
+        """Keep the stream alive, which the caller leaves alone, and let migrations go first."""
         done = Event()
 
         def beat() -> None:
             while streaming and not done.wait(IDLE_S):
                 self._stream.confirm(min(self._stored, self._reached), ask=False)
+                snapshot.give_way(self._catalog)
 
         with ThreadPoolExecutor(1) as pool:
             pool.submit(beat)  # If the connection is lost, the next read says so.

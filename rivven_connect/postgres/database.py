@@ -452,7 +452,7 @@ class Database:
         older = f"age(xmin) not between 0 and age('{xid}'::xid)"
         older += f" or xmin = '{xid}'::xid and cmin::text::int8 < {command}"
         rows = f"{table.sql} where tableoid = {leaf} and {bounds} and ({older})"
-        return bool(self.ask(f"select from {rows} limit 1"))
+        return bool(self.ask(f"select 1 from {rows} limit 1"))  # noqa: S608 - quoted names and numbers
 
     def estimated_rows(self, table: SourceTable) -> int | None:
         statement = "select sum(reltuples)::int8 from pg_class where oid = any(%s::oid[]) and reltuples > 0"
@@ -463,6 +463,11 @@ class Database:
         """The transaction for which a backend waits, in words."""
         blocker: str | None = self.ask(_BLOCKER, pid, pid)[0][0]
         return blocker
+
+    def end_if_blocking(self, pid: int) -> bool:
+        """End another backend of the source if anybody waits for one of its locks."""
+        waiting = "select from pg_locks where not granted and %s = any(pg_blocking_pids(pid))"
+        return bool(self.ask(f"select pg_terminate_backend(%s) where exists ({waiting})", pid, pid))
 
     def slot(self, name: str) -> dict[str, Any] | None:
         """The row of `pg_replication_slots`, whose columns differ between versions."""

@@ -153,7 +153,7 @@ class Outbox:
                     raise
                 create_topic(self._connection, name, partitions, settings, validate_only=False)
         except ClientFailed as failure:
-            if "collid" in failure.reason and name != self.topic:
+            if "differs only in" in failure.reason and name != self.topic:
                 raise SourceStopped(f"{failure.reason}; give the table another topic in `topics`") from None
             if failure.kind in (FailureKind.DENIED, FailureKind.INVALID):
                 raise SourceStopped(

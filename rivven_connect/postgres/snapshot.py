@@ -57,6 +57,7 @@ class Snapshot:
     def __init__(self, settings: PostgresSettings, outbox: Outbox, stop: Event) -> None:
         self._settings, self._outbox, self._stop = settings, outbox, stop
         self._reader = Database(settings)
+        self._pid = self._reader.connection.get_backend_pid()
         self.lsn = 0
         self._origin: tuple[Any, ...] = ()
 
@@ -78,6 +79,11 @@ class Snapshot:
             if not table == reader.table(table.name) == catalog.table(table.name):
                 raise StreamEnded(f"{table.name} was altered while its snapshot began")
         self._origin = (self.lsn, None, time_ns() // 1000, "true")
+
+    def give_way(self, catalog: Database) -> None:
+        """End the snapshot if a migration waits for it, because the application then waits behind that."""
+        if catalog.end_if_blocking(self._pid):
+            _log.warning("the source gives up a snapshot for which a migration waits, and takes it later")
 
     def rehearse(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
         """Raises RowsRefused where `copy` would, without filling the topic with aborted rows."""

@@ -113,6 +113,8 @@ def _outage(error: Exception) -> str:
         lasting = not state.startswith(_PASSING) if state else _REFUSED.search(reason)
         if lasting and not state and re.search("SSL|certificate", reason):
             reason += "; check tls.ca_path and host, or choose another tls.mode"
+        elif lasting and re.search("walsender|WAL sender", reason):
+            reason += "; give the user REPLICATION, or on Amazon RDS the role rds_replication"
         elif lasting and isinstance(error, StreamEnded):
             reason += f"; the stream cannot pass this place: {START_OVER}"
     else:

@@ -87,7 +87,7 @@ class FollowedTables:
         if found.sets_options:
             before = catalog.publication(self._publication)
             catalog.ask(catalog.setting_options(self._publication))
-            if before and before.via_root and before.publishes(truncates=not self._settings.skip_truncates):
+            if before and before.publishes(truncates=not self._settings.skip_truncates):
                 for name, followed in self._position.tables.items():  # Nothing was missing.
                     if followed.membership == look.memberships[name]:
                         followed.membership = catalog.membership(self._publication, followed.oid)
@@ -124,12 +124,15 @@ class FollowedTables:
         never = self._settings.snapshot == "never"
         for table in look.found.tables:
             followed = self._position.tables.get(table.name)
-            if followed is None or (followed.stale and not followed.complete):
+            if followed is None:
+                continue
+            if followed.oid == table.oid:
+                self._note_columns(table, followed)
+            if followed.stale and not followed.complete:  # The operator has asked for a snapshot.
                 continue
             anew = f"for a new snapshot of it, give {table.name} a new label in `resnapshot`"
             if followed.oid != table.oid:
                 raise SourceStopped(f"{table.name} was replaced by another table; {anew}")
-            self._note_columns(table, followed)
             if followed.leaves is None:  # An earlier version did not store these.
                 followed.leaves, followed.horizon = leaves_of(table), look.horizon
                 followed.constraint = table.constraint[0]

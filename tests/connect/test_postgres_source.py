@@ -414,7 +414,9 @@ def test_a_client_certificate_and_a_prefix(broker, tmp_path):
 
 @pytest.mark.nightly
 def test_a_policy_on_rows_stops_the_snapshot(shop):
-    shop.sql(f"create user {shop.name} replication password %s", PASSWORD)
+    shop.sql(f"create user {shop.name} password %s", PASSWORD)
+    assert "give the user REPLICATION" in shop.refusal(user=shop.name)
+    shop.sql(f"alter user {shop.name} replication")
     shop.follow_advice("may not read public.orders", user=shop.name, publication="theirs")
     shop.sql(shop.refusal(user=shop.name, publication="theirs").partition("owner run: ")[2])
     shop.sql("alter table orders enable row level security; insert into orders values (1)")
