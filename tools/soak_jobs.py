@@ -84,6 +84,7 @@ SERIES = [
     ("durability/test_kill_shred.py", KEYS, 10, 200),
     ("durability/test_kill_transactions.py", TRANSACTIONS, 100, 10_000),
     ("connect/test_postgres_kills.py", "rivven_connect/", 1, 20),
+    ("connect/test_postgres_random.py", "rivven_connect/postgres/", 2, 60),
     ("connect/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
     ("cluster/test_faults.py", CLUSTER, 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),

@@ -253,6 +253,11 @@ def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> l
                 f"ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
             )
             raise SourceStopped(line) if columns else Harmful(line)
+        if not key:
+            raise SourceStopped(
+                f"{table} has no key, so its records need the whole old rows of its partitions; give it a "
+                f"primary key, or run: ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
+            )
     if virtual := [name for name in columns if leaf.generated.get(name) == "v"]:
         raise Harmful(
             f"the replica identity of {leaf.sql} has the virtual column {virtual[0]}, and PostgreSQL refuses "
