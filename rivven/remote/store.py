@@ -45,7 +45,7 @@ class NotWritable(BucketError):
     """The prefix is not claimed, the probe has not passed, or the fence is shut. Each has its own report."""
 
 
-class Change(Enum):
+class BucketChange(Enum):
     """What a request does to the bucket, which decides how much the fence has to do before it."""
 
     PIECE = auto()
@@ -65,7 +65,7 @@ class WriteFence(Protocol):
     superseded: bool
     """Another copy of this cluster has gone on with the bucket."""
 
-    async def permit(self, change: Change) -> None: ...
+    async def permit(self, change: BucketChange) -> None: ...
 
 
 class OwnerMark(Struct, frozen=True):
@@ -190,7 +190,7 @@ class RemoteStore:
 
     async def put_if(self, key: str, content: bytes, etag: str | None) -> str:
         """Replace the version with this ETag, or create the object. A Conflict is not reported."""
-        await self._permit(Change.HEAD if key.endswith(f"/{HEAD_NAME}") else Change.BACKUP)
+        await self._permit(BucketChange.HEAD if key.endswith(f"/{HEAD_NAME}") else BucketChange.BACKUP)
         return await self._put_if(key, content, etag)
 
     async def _put_if(self, key: str, content: bytes, etag: str | None) -> str:
@@ -199,18 +199,18 @@ class RemoteStore:
 
     async def put(self, key: str, parts: Sequence[Body]) -> None:
         """Write an object whose name is used only once, or a heartbeat."""
-        await self._permit(Change.HEARTBEAT if key.startswith(BACKUP_FOLDER) else Change.PIECE)
+        await self._permit(BucketChange.HEARTBEAT if key.startswith(BACKUP_FOLDER) else BucketChange.PIECE)
         with self.reporting("uploading"):
             await self.bucket.put(key, parts)
 
     async def delete(self, keys: Sequence[str]) -> None:
         self.check_writable()
         if keys:
-            await self._permit(Change.DELETION)
+            await self._permit(BucketChange.DELETION)
             with self.reporting("deleting"):
                 await self.bucket.delete(keys)
 
-    async def _permit(self, change: Change) -> None:
+    async def _permit(self, change: BucketChange) -> None:
         if self.fence is not None:
             await self.fence.permit(change)
 

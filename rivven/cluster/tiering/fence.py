@@ -23,7 +23,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.remote.bucket import BucketError, Conflict, Missing
 from rivven.remote.manifest import VERSION, Count
-from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, Change, NotWritable, RemoteStore
+from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, BucketChange, NotWritable, RemoteStore
 
 POLL_SECONDS: Final = 2.0
 """How often a running node looks for a knock."""
@@ -104,15 +104,15 @@ class Fence:
                 await self._cover(self._changes)
         self._leaving = clustered
 
-    async def permit(self, change: Change) -> None:
+    async def permit(self, change: BucketChange) -> None:
         """Return when the change may be sent to the bucket. Raises BucketError."""
         self._store.check_writable()
-        recent = self._now() - (0 if change is Change.DELETION else LEASE_SECONDS)
-        if change not in (Change.PIECE, Change.HEARTBEAT):
+        recent = self._now() - (0 if change is BucketChange.DELETION else LEASE_SECONDS)
+        if change not in (BucketChange.PIECE, BucketChange.HEARTBEAT):
             self._changes += 1
             self._changed.set()
         try:
-            if change in (Change.BACKUP, Change.HEARTBEAT):
+            if change in (BucketChange.BACKUP, BucketChange.HEARTBEAT):
                 await self._cover(self._changes)
             if self._confirmed_at < recent:
                 await self._look()

@@ -10,7 +10,7 @@ from rivven.backup.inspection import RemoteInspection
 from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.tiering import fence
 from rivven.cluster.tiering.fence import Fence
-from rivven.remote.store import Change, RemoteStore
+from rivven.remote.store import BucketChange, RemoteStore
 from tests.seeds import seeds
 from tests.simulation.tiering.operating import Operator
 
@@ -65,13 +65,13 @@ WITHOUT_A_RULE = {
     "a new token comes before the metadata": (
         Fence,
         "permit",
-        _counted_as(Change.BACKUP, Change.HEAD),
+        _counted_as(BucketChange.BACKUP, BucketChange.HEAD),
         OLDER,
     ),
     "a new token comes before a heartbeat": (
         Fence,
         "permit",
-        _counted_as(Change.HEARTBEAT, Change.PIECE),
+        _counted_as(BucketChange.HEARTBEAT, BucketChange.PIECE),
         OLDER,
     ),
     "a confirmation expires": (fence, "LEASE_SECONDS", math.inf, OLDER),
