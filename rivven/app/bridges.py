@@ -9,6 +9,7 @@ import asyncio
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -21,7 +22,7 @@ from rivven.bridges.nodes import BridgeNodes
 from rivven.bridges.rule_check import RuleCheck
 from rivven.bridges.service import BridgeService
 from rivven.bridges.source import SourceCluster
-from rivven.bridges.terms import agree, client_id
+from rivven.bridges.terms import SourceLifts, agree, client_id
 from rivven.cluster.metadata.bridges import Bridge, BridgeDropped, Bridges
 from rivven.errors import InvalidRequest
 from rivven.protocol.namespaces import realm_of
@@ -101,6 +102,7 @@ class LiveBridges:
             bridge.realm,
             bridge.source_region or None,
             topics,
+            SourceLifts(s.config.data_governance.protect_masks, partial(self._parts.audit.lifted, bridge)),
         )
 
     def _check_regions(self, bridge: Bridge, target_region: str, principal: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Final
 from uuid import UUID
 
@@ -11,6 +12,9 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.bridges import Bridge
 from rivven.protocol.namespaces import local
 from rivven.telemetry.bridge_metrics import BridgeMetrics
+from rivven.text import visible
+
+_log = logging.getLogger("rivven.bridges")
 
 AUDIT_SECONDS: Final = 60.0
 
@@ -36,6 +40,11 @@ class CopyAudit:
 
     def passed_gap(self, bridge: Bridge, text: str) -> None:
         self.changed(bridge, "gap", SUCCESS, text)
+
+    def lifted(self, bridge: Bridge, reason: str) -> None:
+        """The source has lifted a mask that a mirror had inherited."""
+        _log.warning("bridge %s: %s", bridge.name, visible(reason))
+        self._write(bridge, "bridge_change", "lift", {}, SUCCESS, reason)
 
     def flush(self) -> None:
         copied, self._copied = self._copied, {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from msgspec import DecodeError, json
@@ -12,8 +12,9 @@ from rivven.api.bridged.terms import ASK_AGAIN, REFUSAL_KEY, REGION_KEY, STAMP_L
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.api.context import BRIDGE_CLIENT
 from rivven.api.data_rules.plans import subjects_of
+from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.inheritances import Inheritances, Inherited, joined
+from rivven.cluster.metadata.inheritances import Inheritances, Inherited, adoption, joined
 from rivven.cluster.metadata.realm_metadata import RealmMetadata
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.subject_records import CopySchemas
@@ -22,6 +23,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights.regions import RegionGuard
 from rivven.rules.document import RuleFault, document_of, parse_rules
+from rivven.rules.lifting import lifted_masks
 
 _Asked = m.DescribeConfigsRequest.DescribeConfigsResource
 _Answer = m.DescribeConfigsResponse.DescribeConfigsResult
@@ -30,6 +32,7 @@ _OF_EVERY_RIVVEN: Final = "encryption.enabled"
 """Only an older Rivven answers with this setting. It would give masked records as the real ones."""
 
 _UNKNOWN_RULES: Final = "the source has rules that this version does not know: upgrade this cluster"
+_KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules remove` lifts it"
 
 STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
 """So many fit into the `rack_id` of one Fetch."""
@@ -39,6 +42,13 @@ _IDS_AT_ONCE: Final = 1_000
 
 class UnwelcomeSource(RivvenError):
     """This side refuses the source, which would go on answering fetches."""
+
+
+class SourceLifts(NamedTuple):
+    """What the target does about a mask that the source lifts."""
+
+    protect_masks: bool
+    report: Callable[[str], None]
 
 
 def client_id(region: str | None) -> str:
@@ -62,6 +72,7 @@ async def agree(
     realm: str,
     source_region: str | None,
     topics: Mapping[str, str],
+    lifts: SourceLifts,
 ) -> dict[str, str]:
     """Follow the terms of mirrors, given by their source's and their stored names. Returns why some wait.
 
@@ -83,7 +94,7 @@ async def agree(
             raise UnwelcomeSource(guard.refuse(realm, resource, reason).message, ErrorCode.POLICY_VIOLATION)
         answered = [source for source in keys if source in mirrors and source in answers]
         for source in answered:
-            if problem := await _follow(answers[source], mirrors[source], metadata, realm):
+            if problem := await _follow(answers[source], mirrors[source], metadata, realm, lifts):
                 problems[source] = problem
                 guard.refuse(realm, resource, f"{source}: {problem}")
         left = {source: keys[source] for source in answered if answers[source].error_code == ASK_AGAIN}
@@ -119,7 +130,9 @@ def _text(answer: _Answer, key: str) -> str:
     return "".join(entry.value or "" for entry in answer.configs if entry.name == key)
 
 
-async def _follow(answer: _Answer, topic: Topic, metadata: MetadataService, realm: str) -> str:
+async def _follow(
+    answer: _Answer, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
+) -> str:
     """Put a topic's terms in force, if they have changed. Returns why it waits, or no text."""
     if answer.error_code:  # The bridge meets all other errors when it reads the settings.
         refused = answer.error_code == ErrorCode.POLICY_VIOLATION
@@ -140,14 +153,14 @@ async def _follow(answer: _Answer, topic: Topic, metadata: MetadataService, real
             rule.topics != (answer.resource_name,) for rule in terms.rules
         ):
             return _UNKNOWN_RULES
-        if problem := await _put_in_force(terms, stamp, topic, metadata, realm):
+        if problem := await _put_in_force(terms, stamp, topic, metadata, realm, lifts):
             return problem
     refusal = _text(answer, REFUSAL_KEY)
     return refusal and f"the source refuses: {refusal}"
 
 
 async def _put_in_force(
-    terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str
+    terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
 ) -> str:
     """New rules come first, so that they cover what was copied before. Old rules go last, because a new
     one may select by tags of a schema that is not here yet."""
@@ -164,9 +177,22 @@ async def _put_in_force(
         registry = subjects_of(metadata.image, topic.name)
         for command in [each for each in commands if registry.copied(each)]:
             await owner.submit(command)
+        lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]
+        if lifted and lifts.protect_masks:
+            await _adopt(owner, Inherited(topic.topic_id, rules=tuple(rule for rule, _ in lifted)))
         await metadata.submit(Inherited(topic.topic_id, realm, stamp, terms.rules, subjects, terms.regions))
     except RivvenError as error:
         if error.code not in (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_REQUEST):
             raise
         return f"its rules, schemas and regions cannot be put in force here: {error.message}"
+    for rule, each in lifted:
+        outcome = _KEPT if lifts.protect_masks else each.shows
+        lifts.report(f"the source has lifted the mask {rule.name} of {rule.topics[0]}: {outcome}")
     return ""
+
+
+async def _adopt(owner: MetadataService, masks: Inherited) -> None:
+    """Make inherited masks ordinary rules, which only a change that names them can lift."""
+    own = owner.image.of(DataRules)
+    if (revision := adoption(own, [masks], 0)) is not None:
+        await owner.submit(PutDataRules(revision.rules, revision.principal, own.revision))

@@ -188,6 +188,29 @@ def test_a_trial_of_a_mirror_has_its_inherited_masks(broker, orders, tmp_path):
         # This broker does not protect masks, so the command goes on and warns.
         keeper.add_data_rules([mask("other", "own")])
         assert "the mask own is lifted" in run(target, "rules", "apply", "-f", "-").stderr
+        source.remove_data_rules(["cards"])
+        [event] = trail.wait_for(target, lambda each: each.get("action") == "lift")
+        assert f"cards of {orders}: readers of {orders} newly see the field card" in event["reason"]
+        assert consume(target.connection(account=account), orders, 1) == [ORDER]
+
+
+def test_a_mirror_keeps_a_mask_that_its_source_lifts(broker, admin, tmp_path):
+    source = ShippedBroker(tmp_path)
+    source.init()
+    with source, admin_of(source) as owner, Client(source.connection()) as client:
+        client.produced(topic := client.create_topic(), ORDER)
+        owner.add_data_rules([mask(topic)])
+        consent = owner.allow_bridge("kept", topics=[topic], unmask=["cards"])
+        admin.create_bridge("kept", properties(source, login(consent)), topics=[topic])
+        broker.until(lambda: any(each["end"] for each in admin.api.get("/v1/bridges/kept")["partitions"]))
+        owner.remove_data_rules(["cards"])
+        [event] = trail.wait_for(broker, lambda each: each.get("action") == "lift")
+        assert "it stays here as an ordinary rule" in event["reason"] and names(admin) == ["cards"]
+        client.produced(topic, ORDER)
+        reader = broker.connection(account=user_with(broker, {f"topic:{topic}": ["consume"]}))
+        assert consume(reader, topic, 2) == [MASKED] * 2
+        admin.remove_data_rules(["cards"])
+        assert consume(reader, topic, 2) == [ORDER] * 2
 
 
 def test_a_trial_by_a_masked_caller_masks_only_once(broker, admin, orders):
