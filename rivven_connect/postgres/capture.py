@@ -259,10 +259,8 @@ class Capture:
         position, outbox, name = self._position, self._outbox, table.name
         writer = TableWriter(self._followed.envelope(table), self._topics[name], outbox)
         chunked, limit_s = self._settings.snapshot == "chunked", self._settings.transaction_timeout_secs
-        old, new = (
-            position.tables.get(name),
-            self._followed.begin(table, self._look, snapshot.lsn, complete=False),
-        )
+        old = position.tables.get(name)
+        new = self._followed.begin(table, self._look, snapshot.lsn, complete=False)
 
         def sent() -> None:
             self._uncommitted += 1
@@ -279,6 +277,7 @@ class Capture:
             snapshot.rehearse(table, writer, position.suspects.pop(name))
         # Before a first snapshot, a topic whose name was chosen by hand may hold another source's rows.
         by_default = self._settings.topic_prefix is None and not matches(self._settings.topics, name)
+        new.stale = "its lost keys are being deleted"  # A chunk may commit this.
         try:
             if old.stale if old else by_default:
                 snapshot.sweep(table, writer, sent)
@@ -287,6 +286,7 @@ class Capture:
             if old or outbox.open_s:
                 raise SourceStopped(line + writer.topics.rows) from None
             _log.warning(f"{line}{writer.topics.rows}, and give the table a new label in `resnapshot`")
+        new.stale = ""
         snapshot.copy(table, writer, progress, sent)
         # A chunked first snapshot that starts again keeps its first place, so that rows which it has sent and
         # which were deleted since still get their deletes.
