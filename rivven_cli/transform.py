@@ -37,7 +37,12 @@ transform.add_command(try_module)
 )
 @click.option("--dead-letter", metavar="TOPIC", help="Where such a record goes. Implies dead_letter.")
 @click.option("--start", type=click.Choice(["earliest", "latest"]), help="Where a new transform begins.")
-@click.option("--fuel", type=click.IntRange(1), metavar="N", help="For each record; by default 1000000.")
+@click.option(
+    "--partitioner",
+    type=click.Choice(["murmur2", "crc32"]),
+    help="How keys are placed. A transform keeps its own; a new name gets murmur2, as Java clients.",
+)
+@click.option("--fuel", type=click.IntRange(1), metavar="N", help="For each record; by default 20000000.")
 @click.option("--memory", "memory_bytes", type=Size(1), help="Of the guest; by default 64MiB.")
 @click.option("--max-output", "output_bytes", type=Size(1), help="For each batch; by default 32MiB.")
 @click.option("--time", "timeout_ms", type=DURATION_MS, help="For each batch; by default 10s.")

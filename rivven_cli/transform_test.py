@@ -91,11 +91,11 @@ def _inputs(blocks: Iterable[list[Any]]) -> Iterator[Input]:
 
 def _show(guest: Guest, record: Input, form: str) -> None:
     """Each record is a batch of its own, as when a runner decides that a record fails."""
-    from rivven_connect.guest import GuestFailed
+    from rivven_connect.guest import GuestError
 
     try:
         outputs = guest.transform([record])
-    except GuestFailed as failed:
+    except GuestError as failed:
         raise CommandFailed(f"record {record.offset + 1}: {failed}") from None
     finally:
         _log(guest.logs())

@@ -29,6 +29,7 @@ class TransformCalls(Calls):
         memory_bytes: int | None = None,
         output_bytes: int | None = None,
         timeout_ms: int | None = None,
+        partitioner: str | None = None,
     ) -> Item:
         """Run a module with at most your rights. By default it is the highest version called `name`."""
         body: dict[str, Any] = {
@@ -39,7 +40,7 @@ class TransformCalls(Calls):
         }
         body |= {"on_error": on_error or ("dead_letter" if dead_letter else None), "dead_letter": dead_letter}
         body |= {"start": start, "fuel": fuel, "memory_bytes": memory_bytes}
-        body |= {"output_bytes": output_bytes, "timeout_ms": timeout_ms}
+        body |= {"output_bytes": output_bytes, "timeout_ms": timeout_ms, "partitioner": partitioner}
         given = {key: value for key, value in body.items() if value is not None}
         return dict(self.api.put(path("transforms", name), given))
 
@@ -80,9 +81,12 @@ class TransformCalls(Calls):
         reason: str = "",
         partition: int | None = None,
         offset: int | None = None,
+        regression: bool = False,
     ) -> None:
         """For a runner: `event` is started, committed, waiting, failed or dead_letter."""
         body = {"serial": serial, "runner": runner, "event": event, "reason": reason}
+        if regression:  # Older nodes refuse the key.
+            body["regression"] = True
         self.api.post(path("transforms", name, "reports"), {**body, "partition": partition, "offset": offset})
 
     @changes

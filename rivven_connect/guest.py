@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import struct
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Literal, NoReturn, Self
@@ -27,6 +27,10 @@ __all__ = ["Budgets", "Guest", "GuestError", "GuestFailed", "Input", "ModuleRefu
 Reason = Literal["trap", "fuel", "memory", "output", "time", "exit", "record"]
 
 START_FUEL = 200_000_000
+STRIDE = 16
+"""So many cheap records share the fuel of one, because each refill is a call into Python."""
+RUNS_MAX = 5
+"""How many starts and batches one call of `Guest.transform` can take, each with the budget of time."""
 STACK_BYTES = 512 << 10
 TABLES = 4
 TABLE_ELEMENTS = 100_000
@@ -35,6 +39,7 @@ OBJECT_BYTES = 64
 LINE_CHARACTERS = 1000
 
 _WASI = "wasi_snapshot_preview1"
+_REGISTRY = "redpanda_schema_registry"
 _PAGE = 1 << 16
 _BAD_DESCRIPTOR, _INVALID = 8, 28  # WASI's numbers of errors
 _MOST_ENTRIES = 1024  # of a list that a guest passes to WASI
@@ -44,9 +49,10 @@ _NO_MEMORY = re.compile(rb"memory allocation of \d+ bytes failed|fatal error: ou
 
 @dataclass(frozen=True)
 class Budgets:
-    """`fuel` is for each record and each KiB of a batch; output, logs and seconds are for each batch."""
+    """`fuel` is for each record, and again for each of its KiB. A whole batch gets as much of the other
+    budgets as a lone record, so no record passes because of its batch."""
 
-    fuel: int = 1_000_000
+    fuel: int = 20_000_000
     memory_bytes: int = 64 << 20
     output_bytes: int = 32 << 20
     log_bytes: int = 64 << 10
@@ -87,20 +93,42 @@ class Guest:
         self._environment |= {f"REDPANDA_OUTPUT_TOPIC_{n}": topic for n, topic in enumerate(output_topics)}
         self._code, self._printed = _Code(module), _Printed(budgets.log_bytes)
         self._instance: _Instance | None = None
-        try:
-            self._started()
-        except GuestFailed as failure:
-            refused = ModuleRefused(f"{failure}, before it asked for records")
-            refused.logs = self.logs()
-            raise refused from None
+        self._started()
 
     def transform(self, records: Sequence[Input]) -> list[Output]:
-        """Blocks. Raises GuestFailed, after which the next call starts a new instance."""
+        """Blocks. Raises GuestFailed, after which the next call starts a new instance, and ModuleRefused.
+
+        Only the failure of a lone record is final. The caller splits a larger batch that fails.
+        """
         if not records:
             return []
+        is_new = not self._started().records_seen
         try:
-            data = self._started().run(abi.input_batch(records), len(records))
-            return self._outputs(data, records)
+            return self._run(records)
+        except GuestFailed as failed:
+            if len(records) > 1 or (is_new and failed.reason != "fuel"):
+                raise
+            first = failed
+        self._printed.take()  # The next attempt prints its own lines.
+        try:
+            return self._run_on_new_instance(records)
+        except GuestFailed as failed:  # With its extra fuel, an endless loop may reach the time limit first.
+            if (first.reason, failed.reason) == ("fuel", "time"):
+                raise first from None
+            raise
+
+    def _run_on_new_instance(self, lone: Sequence[Input]) -> list[Output]:
+        """A used instance may owe a garbage collection, or have leaked its memory. A new one may initialise
+        lazily, so it gets extra fuel. If it needs that, a second run shows what the record itself costs."""
+        outputs = self._run(lone, START_FUEL)
+        if self._started().fuel_left() < START_FUEL:
+            self._printed.take()
+            self._run(lone)
+        return outputs
+
+    def _run(self, records: Sequence[Input], extra_fuel: int = 0) -> list[Output]:
+        try:
+            return self._outputs(self._started().run(abi.input_batch(records), extra_fuel), records)
         except BaseException:
             self.close()
             raise
@@ -122,7 +150,12 @@ class Guest:
 
     def _started(self) -> _Instance:
         if self._instance is None:
-            self._instance = _Instance(self._code, self._budgets, self._environment, self._printed)
+            try:
+                self._instance = _Instance(self._code, self._budgets, self._environment, self._printed)
+            except GuestFailed as failure:
+                refused = ModuleRefused(f"{failure}, before it asked for records")
+                refused.logs = self.logs()
+                raise refused from None
         return self._instance
 
     def _outputs(self, data: bytes, records: Sequence[Input]) -> list[Output]:
@@ -171,9 +204,8 @@ class _Code:
         except wasmtime.WasmtimeError as error:
             raise ModuleRefused(f"the module cannot be compiled: {_cause(error)}") from None
         for wanted in self.guest.imports:
-            if wanted.module == "redpanda_schema_registry":
-                raise ModuleRefused("the module imports a schema registry, which guests do not get")
-            if wanted.module not in (abi.NAME, _WASI) or not isinstance(wanted.type, wasmtime.FuncType):
+            is_function = isinstance(wanted.type, wasmtime.FuncType)
+            if wanted.module not in (abi.NAME, _WASI, _REGISTRY) or not is_function:
                 name = visible(f"{wanted.module}.{wanted.name}"[:200])
                 raise ModuleRefused(f"the module imports {name}, which guests do not get")
         exports = {export.name: export.type for export in self.guest.exports}
@@ -222,6 +254,11 @@ class _Instance:
         self._failure: GuestFailed | None = None
         self._memory: wasmtime.Memory | None = None
         self._adapted, self._used_before = False, 0
+        self.records_seen = self._largest_seen = 0
+        self._refills: Iterator[int] = iter(())
+        self._filled = self._cheap_fuel = 0
+        self._cheap = True
+        """Whether the records so far were so cheap that STRIDE of them fit into half the fuel of one."""
         self._store = store = wasmtime.Store(code.engine)
         store.set_fuel(START_FUEL)
         store.set_epoch_deadline(1)
@@ -239,8 +276,19 @@ class _Instance:
             self.stop()
             raise
 
-    def run(self, batch: abi.InputBatch, count: int) -> bytes:
+    def run(self, batch: abi.InputBatch, extra_fuel: int) -> bytes:
         """The outputs as the adapter has collected them."""
+
+        def fuel_for(size: int) -> int:
+            return min(self._budgets.fuel * (1 + size // 1024) + extra_fuel, 2**63 - 1)
+
+        sizes, count = batch.sizes, len(batch.sizes)
+        is_familiar = self.records_seen >= STRIDE and max(sizes) <= 2 * self._largest_seen
+        stride = STRIDE if self._cheap and is_familiar else 1
+        self._refills = (fuel_for(min(sizes[at : at + stride])) for at in range(0, count, stride))
+        self._cheap_fuel = self._budgets.fuel * stride // (2 * STRIDE)
+        self.records_seen += count
+        self._largest_seen = max(self._largest_seen, *sizes)
         start = abi.STATE.size + len(batch.data)
         end = min(start + self._budgets.output_bytes, 2**32 - 1)
         if (pages := -(-end // _PAGE) - self._own.size(self._store)) > 0:
@@ -248,15 +296,23 @@ class _Instance:
             self._own.grow(self._store, pages)
             self._limit(self._budgets.memory_bytes)
         own = self._view(self._own)
-        abi.STATE.pack_into(own, 0, abi.STATE.size, start, 0, start, end, 0)
+        abi.STATE.pack_into(own, 0, abi.STATE.size, start, 0, start, end, 0, stride)
         own[abi.STATE.size : start] = batch.data
-        self._store.set_fuel(min(self._budgets.fuel * (count + len(batch.data) // 1024), 2**63 - 1))
+        self._filled = fuel_for(max(sizes))  # Before its first record, a guest makes room for the largest.
+        self._store.set_fuel(self._filled)
         self._batches.put(batch)
         self._wait()
-        _, _, read, written, _, _ = abi.STATE.unpack_from(own)
+        self._note_fuel_used()
+        _, _, read, written, *_ = abi.STATE.unpack_from(own)
         if read < count:
             raise GuestFailed("record", f"asked for more after reading {read} of {count} records")
         return bytes(own[start:written])
+
+    def fuel_left(self) -> int:
+        return self._store.get_fuel()
+
+    def _note_fuel_used(self) -> None:
+        self._cheap = self._cheap and self._filled - self.fuel_left() <= self._cheap_fuel
 
     def stop(self) -> None:
         self._interrupt()
@@ -276,7 +332,7 @@ class _Instance:
             self._interrupt()
             failure = GuestFailed("time", f"exceeded its time budget of {self._budgets.seconds:g} s")
         if failure is not None:
-            _, _, read, _, _, overflowed = abi.STATE.unpack_from(self._view(self._own))
+            _, _, read, _, _, overflowed, _ = abi.STATE.unpack_from(self._view(self._own))
             failure = _too_much_output(self._budgets, None) if overflowed else failure
             failure.index = read - 1 if read else None
             raise failure
@@ -319,7 +375,20 @@ class _Instance:
             kind = wasmtime.FuncType([i32] * arguments, [i32])
             linker.define_func(module, name, kind, self._checked(call), access_caller=True)
         linker.define_func(_WASI, "proc_exit", wasmtime.FuncType([i32], []), self._exit)
+        for wanted in self._code.guest.imports:  # Some runtimes link the registry's client into every module.
+            if wanted.module == _REGISTRY and wanted.name and isinstance(wanted.type, wasmtime.FuncType):
+                is_check = wanted.name.startswith("check_abi_version_") and not wanted.type.results
+                stub = (lambda *_: None) if is_check else self._call_registry
+                linker.define_func(_REGISTRY, wanted.name, wanted.type, stub)
         return linker
+
+    def _call_registry(self, *_: object) -> None:
+        self._fail("trap", "called the schema registry, which guests do not get")
+
+    def _refuel(self) -> None:
+        self._note_fuel_used()
+        self._filled = next(self._refills)
+        self._store.set_fuel(self._filled)
 
     def _checked(self, call: Callable[..., int]) -> Callable[..., int]:
         """`call` gets the guest's memory and unsigned numbers, and uses `struct`, which checks pointers."""
@@ -363,7 +432,8 @@ class _Instance:
         if not self._adapted:
             assert self._memory is not None
             table = self._forwarder.exports(self._store)["table"]
-            wasmtime.Instance(self._store, self._code.adapter, [table, self._own, self._memory])
+            refuel = wasmtime.Func(self._store, wasmtime.FuncType([], []), self._refuel)
+            wasmtime.Instance(self._store, self._code.adapter, [table, self._own, self._memory, refuel])
             self._adapted = True
         self._used_before = len(memory)
         self._turns.put(None)
@@ -371,7 +441,7 @@ class _Instance:
             raise _Unwind
         for layout, pointer, value in zip(abi.HEADER_FORMATS, pointers, batch.header, strict=True):
             struct.pack_into(layout, memory, pointer, value)
-        return batch.largest
+        return max(batch.sizes)
 
     def _print(self, memory: memoryview, descriptor: int, parts: int, count: int, result: int) -> int:
         if descriptor not in (1, 2):

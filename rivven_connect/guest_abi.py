@@ -33,9 +33,10 @@ FORWARDER = """(module
   (func (export "write_record_with_options") (type $write)
     (call_indirect (type $write) (local.get 0) (local.get 1) (local.get 2) (local.get 3) (i32.const 1))))"""
 
-STATE = struct.Struct("<6I")
+STATE = struct.Struct("<7I")
 """The start of the adapter's memory: where the next input is, where the inputs end, how many were read, where
-the next output goes, where the room for outputs ends, and whether an output has not fitted."""
+the next output goes, where the room for outputs ends, whether an output has not fitted, and after how many
+inputs the adapter calls `refuel`."""
 _INPUT = struct.Struct("<Iqq")
 """Before each input: its size, timestamp and offset."""
 _OUTPUT = struct.Struct("<3I")
@@ -46,6 +47,7 @@ ADAPTER = """(module
   (import "" "table" (table 2 funcref))
   (import "" "own" (memory $own 0))
   (import "" "guest" (memory $guest 0))
+  (import "" "refuel" (func $refuel))
   (elem (i32.const 0) $read $write)
   (func $read (param $attributes i32) (param $time i32) (param $offset i32) (param $to i32) (param $room i32)
     (result i32) (local $at i32) (local $size i32)
@@ -53,6 +55,8 @@ ADAPTER = """(module
     (if (i32.ge_u (local.get $at) (i32.load $own (i32.const 4))) (then (return (i32.const -1))))
     (local.set $size (i32.load $own (local.get $at)))
     (if (i32.gt_u (local.get $size) (local.get $room)) (then (return (i32.const -2))))
+    (if (i32.eqz (i32.rem_u (i32.load $own (i32.const 8)) (i32.load $own (i32.const 24))))
+      (then (call $refuel)))
     (i32.store $own (i32.const 8) (i32.add (i32.load $own (i32.const 8)) (i32.const 1)))
     (i32.store8 $guest (local.get $attributes) (i32.const 0))
     (i64.store $guest (local.get $time) (i64.load $own offset=4 (local.get $at)))
@@ -103,11 +107,11 @@ class Output(NamedTuple):
 
 
 class InputBatch(NamedTuple):
-    """`data` is for the adapter's memory; `header` and `largest` are the answer to `read_batch_header`."""
+    """`data` is for the adapter's memory; `header` and the largest size answer `read_batch_header`."""
 
     data: bytes
     header: tuple[int, ...]
-    largest: int
+    sizes: list[int]
 
 
 class BadOutput(Exception):
@@ -130,20 +134,18 @@ def _sized(data: bytes | None) -> bytes:
 
 def input_batch(records: Sequence[GuestInput]) -> InputBatch:
     parts: list[bytes] = []
-    largest = 0
+    sizes = []
     for key, value, headers, timestamp, offset in records:
         tail = b"\0"
         if headers:
             tail = _number(len(headers)) + b"".join(_sized(name.encode()) + _sized(v) for name, v in headers)
         payload = _sized(key) + _sized(value) + tail
-        size = len(payload)
-        if size > largest:
-            largest = size
+        sizes.append(size := len(payload))
         parts += (_INPUT.pack(size, timestamp, offset), payload)
     first, latest = records[0], max([record[3] for record in records])
     span = min(max(records[-1].offset - first.offset, 0), 2**31 - 1)  # A batch may mix partitions.
     header = (first.offset, len(records), -1, 0, span, first.timestamp_ms, latest, -1, -1, -1)
-    return InputBatch(b"".join(parts), header, largest)
+    return InputBatch(b"".join(parts), header, sizes)
 
 
 def _field(data: bytes, at: int, end: int) -> tuple[bytes | None, int]:

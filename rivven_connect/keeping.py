@@ -15,7 +15,7 @@ from rivven_client.failures import ClientFailed, NotAllowed, Refused
 from rivven_client.profile import Profile
 from rivven_connect.children import PAUSE_S_MAX, STOP_S, ConnectChild, Message, RestartPauses
 from rivven_connect.config import TransformTrust
-from rivven_connect.pins import Pins, SignedDeployment
+from rivven_connect.pins import GuestClaims, Pins, SignedDeployment
 from rivven_keys.wasm_signatures import SignatureRefused
 
 POLL_S: Final = 1.0
@@ -130,7 +130,7 @@ class TransformKeeper(threading.Thread):
         pauses = RestartPauses()
         while not self.withdrawn.is_set() and not self.failed:
             try:
-                self._run_child(*self._verified())
+                self._run_child(self._verified())
             except SignatureRefused as refused:  # A node may not have heard of a rotation yet.
                 self._fault("signature", str(refused))
             except (ClientFailed, OSError) as error:
@@ -142,23 +142,26 @@ class TransformKeeper(threading.Thread):
             pass
         self.withdrawn.wait(PAUSE_S_MAX)  # If the cluster still assigns it then, another keeper tries again.
 
-    def _verified(self) -> tuple[SignedDeployment, bytes]:
+    def _verified(self) -> SignedDeployment:
         admin, pins = self._runner.admin, self._runner.pins
         pins.learn(list(admin.wasm_key().successions))
-        deployment = pins.deployment(self.name, self.serial, self.statement)
-        return deployment, pins.code(
-            deployment, admin.wasm_module_bytes(deployment.module, deployment.version)
-        )
+        return pins.deployment(self.name, self.serial, self.statement)
 
-    def _run_child(self, deployment: SignedDeployment, code: bytes) -> None:
+    def _code(self, claims: GuestClaims) -> bytes:
+        data = self._runner.admin.wasm_module_bytes(claims.module, claims.version)
+        return self._runner.pins.code(claims, data)
+
+    def _run_child(self, deployment: SignedDeployment) -> None:
         runner = self._runner
         order: Message = {
             "kind": "transform",
             "name": self.name,
             "logging": runner.logging,
             "runner": runner.pins.runner,
+            "code": self._code(deployment),
+            "previous_code": deployment.previous and self._code(deployment.previous),
         }
-        order |= {"deployment": deployment, "code": code, "profile": runner.login(deployment)}
+        order |= {"deployment": deployment, "profile": runner.login(deployment)}
         compiled, heard, send_at = False, True, 0.0
         with ConnectChild(order | {"compile_s": runner.trust.compile_timeout_secs}) as child:
             _log.info("a transform starts", transform=self.name, serial=self.serial, pid=child.pid)
@@ -204,7 +207,7 @@ class TransformKeeper(threading.Thread):
         else:
             _log.info(f"the transform {self.name} {_SAID[event]}", serial=self.serial)
         self.failed |= event == "failed"
-        if event == "committed":
+        if event in ("committed", "dead_letter"):
             self._faults = 0
         self._reports.append(message)
 
@@ -220,8 +223,8 @@ class TransformKeeper(threading.Thread):
             while self._reports:
                 told = self._reports[0]
                 with suppress(Refused):  # It would be refused again, for example after a deletion.
-                    partition, offset = told.get("partition"), told.get("offset")
-                    admin.report_transform(*about, told["event"], told.get("word", ""), partition, offset)
+                    more = {key: told[key] for key in ("partition", "offset", "regression") if key in told}
+                    admin.report_transform(*about, told["event"], told.get("word", ""), **more)
                 self._reports.popleft()
         except ClientFailed:
             return False

@@ -24,28 +24,40 @@ from rivven_keys.wasm_signatures import (
 )
 
 
-class SignedDeployment(Struct, frozen=True):
+class GuestClaims(Struct, frozen=True):
+    """A module with its topics and budgets."""
+
+    module: str
+    version: int
+    sha256: str
+    input: str
+    outputs: list[str]
+    fuel: int
+    memory_bytes: int
+    output_bytes: int
+    timeout_ms: int
+
+
+class SignedDeployment(GuestClaims, frozen=True):
     """The claims of a deployment that a runner goes by."""
 
     cluster_id: str
     tenant: str
     name: str
     serial: int
-    module: str
-    version: int
-    sha256: str
-    input: str
-    outputs: list[str]
     dead_letter: str | None
     on_error: Literal["stop", "dead_letter"]
-    fuel: int
-    memory_bytes: int
-    output_bytes: int
-    timeout_ms: int
-    start: Literal["earliest", "latest"]
+    start: Literal["earliest", "latest", "earliest-v2", "latest-v2"]
+    """The suffix makes older runners refuse a deployment whose further claims they would ignore."""
     deployer: str
     group: str
     transactional_id_prefix: str
+    partitioner: Literal["crc32", "murmur2"] = "crc32"
+    input_id: str = ""
+    start_offsets: list[int] = []
+    """Where the partitions of the topic with `input_id` ended at a deployment with `--start latest`."""
+    previous: GuestClaims | None = None
+    """The last deployment that worked, while this one has a dead-letter topic and has never succeeded."""
 
 
 class _RunnerState(Struct):
@@ -111,7 +123,7 @@ class Pins:
             self._save()
             return found
 
-    def code(self, deployment: SignedDeployment, data: bytes) -> bytes:
+    def code(self, deployment: GuestClaims, data: bytes) -> bytes:
         """What may be compiled. Raises SignatureRefused."""
         module = verify_module(data, self._keys(), self._cluster_id, self._realm)
         if module.sha256 != deployment.sha256:

@@ -10,12 +10,13 @@ import signal
 import threading
 import time
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.connection import Connection
@@ -35,8 +36,8 @@ from rivven_client.records import Record
 from rivven_client.sending import Sender
 from rivven_client.transactions import ProducerTransactions
 from rivven_connect.children import Message, RestartPauses
-from rivven_connect.guest import Budgets, Guest, GuestError, GuestFailed, Input, Output
-from rivven_connect.pins import SignedDeployment
+from rivven_connect.guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
+from rivven_connect.pins import GuestClaims, SignedDeployment
 
 WATCHDOG_MARGIN_S: Final = 10
 """The guest's own budget of time comes first, because it can name the record."""
@@ -46,7 +47,10 @@ QUICK_S: Final = 5.0
 """After a transaction that took less, the next may have twice as many records."""
 SETTLED_S: Final = 3.0
 """After trouble, a transform without records counts as running once it has been in its group for so long."""
+INPUT_CHECK_S: Final = 2.0
+"""How often a transform without records asks whether its input was created anew."""
 
+_PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
 _READING: Final = {
     "isolation.level": "read_committed",
     "session.timeout.ms": 10_000,
@@ -70,6 +74,12 @@ class _Fault(Exception):
         self.word, self.index = word, index
 
 
+class _OutputRefused(_Fault):
+    def __init__(self, reason: str, outputs: list[Output]) -> None:
+        super().__init__("record", f"its output is refused: {reason}")
+        self.outputs = outputs
+
+
 class _Final(Exception):
     """The same deployment would fail again. The argument is the report."""
 
@@ -88,13 +98,22 @@ def _watchdog(seconds: float) -> Iterator[None]:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
+def _compiled(claims: GuestClaims, code: str, seconds: float) -> Guest:
+    budgets = Budgets(claims.fuel, claims.memory_bytes, claims.output_bytes, seconds=claims.timeout_ms / 1000)
+    with _watchdog(seconds):
+        return Guest(b64decode(code), budgets, claims.input, claims.outputs)
+
+
+def _guarded(guest: Guest, claims: GuestClaims, inputs: list[Input]) -> list[Output]:
+    with _watchdog(RUNS_MAX * claims.timeout_ms / 1000 + WATCHDOG_MARGIN_S):
+        return guest.transform(inputs)
+
+
 def run_transform(order: Message, stop: threading.Event, say: Callable[[Message], None]) -> None:
     """Says `logs`, and reports: an `event` with a `word` and a `text`."""
     job = msgspec.convert(order["deployment"], SignedDeployment)
-    budgets = Budgets(job.fuel, job.memory_bytes, job.output_bytes, seconds=job.timeout_ms / 1000)
     try:
-        with _watchdog(order["compile_s"]):
-            guest = Guest(b64decode(order.pop("code")), budgets, job.input, job.outputs)
+        guest = _compiled(job, order.pop("code"), order["compile_s"])
         say({"logs": guest.logs()})
         TransformLoop(job, guest, order, stop, say).run()
     except GuestError as error:
@@ -115,6 +134,9 @@ class TransformLoop:
         self._job, self._guest, self._order, self._stop, self._say = job, guest, order, stop, say
         self._state = ""
         self._worked = False
+        """Whether a record has succeeded. A dead letter is no success."""
+        self._previous: Guest | None = None
+        self._first_input_id = job.input_id
         self._size = RECORDS_MAX
         """The records of one transaction. Under a quota, too many would outlast its timeout at every try."""
         self._joined_at: float | None = None
@@ -149,17 +171,21 @@ class TransformLoop:
         """Work until the stop, or until the runner has sent another credential."""
         job, profile = self._job, Profile(**login)
         self._joined_at = None
+        self._connection = Connection(profile, program="rivven-transform")
+        sending = _SENDING | {"partitioner": _PARTITIONERS[job.partitioner]}
         with ExitStack() as clients:
             self._sender = Sender(
-                {"given": profile, "delivery_timeout_s": 30, "unreachable_after_s": 10, "settings": _SENDING},
+                {"given": profile, "delivery_timeout_s": 30, "unreachable_after_s": 10, "settings": sending},
                 job.transactional_id_prefix + self._order["runner"],
             )
             clients.callback(self._sender.close)
             self._steps = ProducerTransactions(self._sender, self._sender.turn)
             clients.callback(self._steps.finish)
             self._commit([], [])  # This fences an earlier process, and ends the transaction that it has left.
-            if job.start == "latest":
-                _begin_at_the_end(job, profile)
+            self._input_id = self._ask_input_id()
+            self._first_input_id = self._first_input_id or self._input_id
+            if job.start.startswith("latest") and self._input_id == self._first_input_id:
+                _commit_start(job, self._connection)
             # A process whose token has ended cannot leave the group. Its successor takes its place at once.
             member = {"client.id": MARKED_READER + self._mark, "group.instance.id": self._order["runner"]}
             settings = _READING | member
@@ -183,8 +209,31 @@ class TransformLoop:
                     if not reading.client.memberid():  # Brokers do not check a commit without a member.
                         raise Unavailable("the runner has lost its place in the group", FailureKind.BUSY)
                     self._work(records)
+                elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
+                    self._check_input()
                 elif self._joined_at and time.monotonic() - self._joined_at > SETTLED_S:
-                    self._be("committed" if self._worked else "started")
+                    self._be_running()
+
+    def _be_running(self) -> None:
+        self._be("committed" if self._worked else "started")
+
+    def _ask_input_id(self) -> str:
+        name, self._asked_at = self._job.input, time.monotonic()
+        wanted = TopicCollection([name])
+        try:
+            topic = self._connection.read(lambda admin: admin.describe_topics(wanted)[name], name)
+        except ClientFailed as failure:
+            if failure.kind is FailureKind.NOT_FOUND:
+                raise Unavailable(f"its input {name} does not exist", FailureKind.BUSY) from None
+            raise
+        high, low = topic.topic_id.get_most_significant_bits(), topic.topic_id.get_least_significant_bits()
+        return UUID(int=(high % 2**64) << 64 | low % 2**64).hex
+
+    def _check_input(self) -> None:
+        """librdkafka would keep its position in a new topic of the same name. A new consumer does not."""
+        if self._ask_input_id() != self._input_id:
+            text = f"its input {self._job.input} was created anew, and will be read from its beginning"
+            raise Unavailable(text, FailureKind.BUSY)
 
     def _joined(self, _: object) -> None:
         self._joined_at = time.monotonic()
@@ -197,17 +246,26 @@ class TransformLoop:
                 continue
             try:
                 self._commit(part, self._transform(part))
+                self._succeeded()
             except _Fault as fault:
                 if len(part) == 1:
                     report = self._give_up(part[0], fault)
                     self._say({"logs": [report["text"]]} if reported else {**report, "event": "dead_letter"})
                     reported = True
-                elif fault.index is None or fault.index >= len(part):
+                elif fault.index is None or fault.index >= len(part) - 1:  # A guest may read all at first.
                     parts += part[len(part) // 2 :], part[: len(part) // 2]
                 else:
                     parts += part[fault.index + 1 :], [part[fault.index]], part[: fault.index]
 
-    def _transform(self, records: Records) -> list[Output]:
+    def _succeeded(self) -> None:
+        self._worked = True
+        self._be_running()
+        self._order.pop("previous_code", None)
+        if self._previous is not None:
+            self._previous.close()
+            self._previous = None
+
+    def _inputs(self, records: Records) -> list[Input]:
         inputs, mark = [], [(WITHHELD_HEADER, self._mark.encode())]
         for index, record in enumerate(records):
             if (headers := _headers(record)) is None:
@@ -215,9 +273,11 @@ class TransformLoop:
             if headers == mark:
                 raise _Fault("withheld", "it is withheld, because a mask cannot read it", index)
             inputs.append(Input(record.key, record.value, headers, record.timestamp_ms, record.offset))
+        return inputs
+
+    def _transform(self, records: Records) -> list[Output]:
         try:
-            with _watchdog(self._job.timeout_ms / 1000 + WATCHDOG_MARGIN_S):
-                return self._guest.transform(inputs)
+            return _guarded(self._guest, self._job, self._inputs(records))
         except GuestFailed as failed:
             raise _Fault(failed.reason, str(failed), failed.index) from None
         finally:
@@ -235,6 +295,9 @@ class TransformLoop:
         report = {"word": fault.word, "text": text, **place}
         if job.on_error == "stop" or job.dead_letter is None or fault.word == "withheld":
             raise _Final(report)
+        if self._is_regression(record, fault):
+            text += "; the previous deployment handles this record"
+            raise _Final(report | {"text": text, "regression": True})
         origin = {"transform": job.name, "topic": record.topic, **place, "reason": fault.word, "error": fault}
         headers = _headers(record) or []
         headers += [(f"rivven.{key}", str(value).encode()) for key, value in origin.items()]
@@ -242,9 +305,33 @@ class TransformLoop:
             self._commit([record], [Output(job.dead_letter, record.key, record.value, headers, 0, 0)])
         except _Fault as worse:
             raise _Final(report | {"text": f"{text}; its dead letter fails too: {worse}"}) from None
+        self._be_running()
         return report
 
-    def _commit(self, records: Records, outputs: Iterable[Output]) -> None:
+    def _is_regression(self, record: Record[bytes], fault: _Fault) -> bool:
+        """Whether no record has succeeded yet, and the previous deployment handles this one. What that
+        deployment writes and prints is dropped."""
+        job, previous = self._job, self._job.previous
+        if previous is None or not self._order.get("previous_code"):
+            return False
+        try:
+            if self._previous is None:
+                self._previous = _compiled(previous, self._order["previous_code"], self._order["compile_s"])
+        except GuestError:
+            del self._order["previous_code"]
+            return False
+        try:
+            outputs = _guarded(self._previous, previous, self._inputs([record]))
+        except (GuestError, _Fault):
+            return False
+        finally:
+            self._previous.logs()
+        if isinstance(fault, _OutputRefused):  # The broker would refuse the same output again.
+            is_same = (previous.sha256, previous.outputs) == (job.sha256, job.outputs)
+            return not is_same and outputs != fault.outputs
+        return True
+
+    def _commit(self, records: Records, outputs: list[Output]) -> None:
         sender, steps = self._sender, self._steps
         self._offsets, self._refusal = {record.partition: record.offset + 1 for record in records}, None
         transaction, began = steps.enter(), time.monotonic()
@@ -262,6 +349,8 @@ class TransformLoop:
                 sender.turn(0.1)
             steps.seal(transaction)
             steps.prepare(transaction)
+            if records:  # Only now that the offsets are staged does this prove whose offsets they are.
+                self._check_input()
             steps.commit()
         except ClientFailed as failure:
             if records and time.monotonic() - began > QUICK_S:
@@ -269,17 +358,15 @@ class TransformLoop:
             sender.close_block()
             steps.abort()
             if self._refusal is not None:
-                raise _Fault("record", f"its output is refused: {self._refusal.reason}") from None
+                raise _OutputRefused(self._refusal.reason, outputs) from None
             if failure.kind is FailureKind.NOT_FOUND and records and not self._worked:
+                self._check_input()  # A missing input is no fault of the deployment.
                 raise _Final({"word": "transaction", "text": failure.reason}) from None
             raise
         finally:
             steps.leave(transaction, BlockOutcome.UNKNOWN)  # No consumer goes by it.
-        if records:
-            if len(records) == self._size and time.monotonic() - began < QUICK_S:
-                self._size = min(2 * self._size, RECORDS_MAX)
-            self._worked = True
-            self._be("committed")
+        if len(records) == self._size and time.monotonic() - began < QUICK_S:
+            self._size = min(2 * self._size, RECORDS_MAX)
 
     def places(self) -> tuple[list[TopicPartition], Any]:
         return [TopicPartition(self._job.input, *place) for place in self._offsets.items()], self._group
@@ -300,12 +387,12 @@ def _headers(record: Record[bytes]) -> list[tuple[str, bytes | None]] | None:
         return None
 
 
-def _begin_at_the_end(job: SignedDeployment, profile: Profile) -> None:
-    """Commit where a new group begins. Otherwise a restart before its first record would skip records."""
-    connection = Connection(profile, program="rivven-transform")
+def _commit_start(job: SignedDeployment, connection: Connection) -> None:
+    """Commit where a new group begins. A deployment from before cluster level 7 has no `start_offsets`."""
     consumer = connection.consumer({"group.id": job.group, "enable.auto.commit": False})
     try:
-        ends = target_offsets(connection, [job.input], to="latest", value=None)
+        ends = {(job.input, index): offset for index, offset in enumerate(job.start_offsets)}
+        ends = ends or target_offsets(connection, [job.input], to="latest", value=None)
         parts = [TopicPartition(*place, offset) for place, offset in ends.items()]
         if all(
             part.offset < 0 and not part.error for part in consumer.committed(parts, connection.timeout_s)

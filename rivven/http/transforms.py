@@ -6,6 +6,7 @@ and reach neither the metadata nor the audit trail.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections import deque
 from contextlib import suppress
@@ -14,12 +15,14 @@ from typing import Any
 from msgspec import structs
 
 from rivven.api.audited import change_event
+from rivven.api.offsets import LATEST
 from rivven.api.transform_rights import TransformRights, group_of, needs_of
 from rivven.audit.events import FAILURE
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import LIFETIME_MAX_MS, RenewToken, Tokens
 from rivven.cluster.metadata.transforms import (
+    PLACEMENT_LEVEL,
     DeleteTransform,
     Deployed,
     Deployment,
@@ -27,12 +30,13 @@ from rivven.cluster.metadata.transforms import (
     NarrowMasked,
     ReportTransform,
     Transform,
+    has_placement,
     module_refusal,
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import pattern_text
 from rivven.core.turns import pausing
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
@@ -47,7 +51,7 @@ from rivven.http.admin.transform_bodies import (
     TransformLogs,
 )
 from rivven.http.console.consumers import Consumers
-from rivven.http.console.kafka import Kafka
+from rivven.http.console.kafka import Kafka, places_of
 from rivven.http.console.nodes import ConsoleNodes, ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
@@ -59,6 +63,11 @@ CREDENTIAL_MS = 600_000
 
 LOGS_MAX = 200
 """Transforms whose lines a node keeps. The one that has been silent for longest goes first."""
+
+LEADER_TRIES, LEADER_PAUSE_S = 20, 0.25
+"""How long `--start latest` waits for the leaders of the input, which may have just been created."""
+
+_READ_COMMITTED = 1
 
 _OF_ONE_RUNNER = ("signature", "module", "start")
 """If a deployment has committed before, these failures are that runner's, and stop no other."""
@@ -85,6 +94,7 @@ _REASONS = {
 class TransformDesk:
     def __init__(self, services: AdminServices, kafka: Kafka, nodes: ConsoleNodes) -> None:
         self._services, self._consumers, self._nodes = services, Consumers(kafka), nodes
+        self._kafka = kafka
 
     def _rights(self, call: AdminRequest) -> TransformRights:
         if call.realm is not None:
@@ -103,14 +113,20 @@ class TransformDesk:
         return found
 
     async def _add_lags(self, call: AdminRequest, rows: list[TransformInfo]) -> None:
-        topics = self._services.metadata.image.topics
+        topics, transforms = self._services.metadata.image.topics, self._rights(call).transforms
         groups = {group_of(row.name): row for row in rows}
         wanted = {}
         for group, offsets in (await self._consumers.committed(call, groups)).items():
             row = groups[group]
             topic = topics.get(_stored(call, row.input))
             places = [(row.input, index) for index in range(topic.partitions if topic else 0)]
-            if places and (row.start == "earliest" or all(at in offsets for at in places)):
+            transform = transforms.by_name.get(row.name)
+            if topic is None or transform is None:
+                continue
+            deployment = transform.current.deployment
+            if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(places):
+                offsets = dict(zip(places, deployment.start_offsets, strict=False))
+            if row.start == "earliest" or deployment.input_id or all(at in offsets for at in places):
                 wanted[group] = {at: offsets.get(at, 0) for at in places}
         for group, lags in (await self._consumers.lags(call, wanted))[0].items():
             groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
@@ -123,10 +139,17 @@ class TransformDesk:
         await self._services.wasm().catch_up()
         module = rights.metadata.image.of(WasmModules).usable(asked["module"] or name, asked["version"] or 0)
         asked |= {"module": module.name, "version": module.version, "outputs": tuple(asked["outputs"])}
+        upgraded = has_placement(self._services.metadata.image.nodes)
+        kept = rights.transforms.partitioner_of(name)
+        asked["partitioner"] = asked["partitioner"] or kept or ("murmur2" if upgraded else "crc32")
         deployment = Deployment(
             name=name, sha256=module.sha256, deployer=str(call.subject.principal), **asked
         )
         self._check(call, deployment)
+        if not upgraded and deployment.needs_placement_level:  # An older controller could not say why.
+            self._services.metadata.image.nodes.require_level(PLACEMENT_LEVEL, "transforms with murmur2")
+        if upgraded and deployment.start == "latest":
+            deployment = await self._starting_now(call, deployment, rights.transforms.by_name.get(name))
         masks = rights.masks(deployment.input)
         masked = tuple(key for key, rule in masks.items() if not _unmasks(call, rule))
         made = call.identity.credential.kind != "token"
@@ -144,6 +167,23 @@ class TransformDesk:
             "sha256": module.sha256,
         }
         return _shown(after, rights)
+
+    async def _starting_now(
+        self, call: AdminRequest, deployment: Deployment, before: Transform | None
+    ) -> Deployment:
+        """The deployment with the ends of its input. If the transform has not run yet, it keeps its start."""
+        topic = self._kafka.topic(call, deployment.input)
+        deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), places_of(topic)
+        has_not_run = before is not None and not before.current.committed and before.fallback is None
+        if before and has_not_run and before.current.deployment.input_id == deployment.input_id:
+            return structs.replace(deployment, start_offsets=before.current.deployment.start_offsets)
+        for _ in range(LEADER_TRIES):
+            ends = await self._kafka.offsets(call, places, LATEST, _READ_COMMITTED)
+            if len(ends) == len(places):
+                return structs.replace(deployment, start_offsets=tuple(ends[at] for at in places))
+            await asyncio.sleep(LEADER_PAUSE_S)
+        reason = "the end of the input is unknown, because the leader of a partition does not answer"
+        raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
 
     def _check(self, call: AdminRequest, deployment: Deployment) -> None:
         if (deployment.on_error == "dead_letter") != (deployment.dead_letter is not None):
@@ -222,11 +262,9 @@ class TransformDesk:
             with suppress(RivvenError):  # Without a controller, what runs goes on.
                 await self._look_after(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
-                deployment, group = rights.transforms.get(name).current.deployment, group_of(name)
-                claims = structs.asdict(deployment) | place
-                claims |= {"group": group, "transactional_id_prefix": f"{group}."}
+                claims = _claims(rights.transforms.get(name), rights) | place
                 statement = await self._services.wasm().sign("deployment", claims)
-                items.append(AssignedDeployment(name=name, serial=deployment.serial, statement=statement))
+                items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)
 
     async def _look_after(self, call: AdminRequest, rights: TransformRights, transform: Transform) -> None:
@@ -285,7 +323,9 @@ class TransformDesk:
     async def report(self, call: AdminRequest) -> None:
         rights, body = self._rights(call), call.body
         transform, event = rights.transforms.get(call.path["name"]), body.event
-        if event == "failed" and transform.current.committed and body.reason in _OF_ONE_RUNNER:
+        # A runner that reports a regression has not heard that a record has succeeded on another runner.
+        of_one_runner = body.regression or body.reason in _OF_ONE_RUNNER
+        if event == "failed" and transform.current.committed and of_one_runner:
             event = "waiting"
         where = [
             f"{word} {at}" for word in ("partition", "offset") if (at := getattr(body, word)) is not None
@@ -322,6 +362,21 @@ class TransformDesk:
         lines.extend((call.now_ms, body.serial, body.runner, text, *view) for text in body.lines)
         if len(kept) > LOGS_MAX:
             del kept[next(iter(kept))]
+
+
+def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
+    """What a runner is told about the current deployment."""
+    current, back, group = transform.current, transform.fallback, group_of(transform.name)
+    deployment = current.deployment
+    claims = structs.asdict(deployment) | {"group": group, "transactional_id_prefix": f"{group}."}
+    if current.committed and not deployment.input_id:
+        claims["start"] = "earliest"  # It has started. If its offsets are gone, its input was created anew.
+    if deployment.needs_placement_level:
+        claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
+    on_trial = deployment.dead_letter and not current.committed and not current.restores
+    if on_trial and back is not None and not module_refusal(back, rights.metadata.image):
+        claims["previous"] = structs.asdict(back.deployment)
+    return claims
 
 
 def _stored(call: AdminRequest, topic: str) -> str:

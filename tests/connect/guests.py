@@ -79,6 +79,7 @@ _MODULE = """(module
 LOOP = "(loop $ever (br $ever))"
 SLEEP = "(call $sleep (i64.const 3600000000000))"
 EAT = "(loop $eat (br_if $eat (i32.ge_s (memory.grow (i32.const 16)) (i32.const 0)))) (unreachable)"
+LEAK = "(if (i32.lt_s (memory.grow (i32.const 3)) (i32.const 0)) (then (unreachable)))"
 
 
 def module(deed="(call $copy)", prefix=b"", *, text=b"", first="", more="", abi=2):
@@ -97,6 +98,22 @@ def module(deed="(call $copy)", prefix=b"", *, text=b"", first="", more="", abi=
 
 def _escaped(data):
     return "".join(f"\\{byte:02x}" for byte in data)
+
+
+def burn(fuel):
+    """A deed that takes about so much fuel."""
+    return f"""(local.set $pages (i32.const {fuel // 5}))
+      (loop $burn (br_if $burn (local.tee $pages (i32.sub (local.get $pages) (i32.const 1)))))"""
+
+
+def every(period, deed, at=None):
+    """Copies all records. An instance does `deed` for the last record of each period, or for the one `at`."""
+    at = period - 1 if at is None else at
+    due = f"(i32.eq (i32.rem_u (global.get $seen) (i32.const {period})) (i32.const {at}))"
+    count = "(global.set $seen (i32.add (global.get $seen) (i32.const 1)))"
+    return module(
+        f"(if {due} (then {deed})) {count} (call $copy)", more="(global $seen (mut i32) (i32.const 0))"
+    )
 
 
 def copy():

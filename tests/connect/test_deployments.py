@@ -202,6 +202,38 @@ def test_the_cluster_signs_a_deployment(place):
     assert claims.items() >= wanted.items() and claims["deployer"].startswith("User:")
 
 
+def test_a_transform_keeps_its_partitioner_and_older_runners_refuse_murmur2(place):
+    def told(job):
+        key = public_key(place.admin.wasm_key().pem)
+        claims = verify_statement(job.assigned()["statement"], "deployment", [key])
+        assert claims["partitioner"] == job.shown()["partitioner"]
+        return claims["partitioner"], claims["start"] in ("earliest", "latest")  # all that b705b5c1 accepts
+
+    job = place.job()
+    job.deploy()
+    assert told(job) == ("murmur2", False)
+    job.deploy(partitioner="crc32")
+    job.deploy()
+    assert told(job) == ("crc32", True)
+    place.admin.delete_transform(job.name)
+    job.deploy()
+    assert told(job) == ("crc32", True)
+    job.deploy(start="latest")
+    assert told(job) == ("crc32", False)
+    job.deploy(partitioner="murmur2")
+    place.admin.delete_transform(job.name)
+    job.deploy()
+    assert told(job) == ("murmur2", False)
+
+
+def test_a_regression_that_is_reported_after_a_success_stops_no_runner(place):
+    job = place.job()
+    serial = job.deploy()
+    job.report(serial, "committed")
+    job.report(serial, "failed", "trap", regression=True)
+    assert job.shown()["state"] == "waiting" and job.assigned()["serial"] == serial
+
+
 def test_a_token_copies_in_a_transaction_and_can_do_nothing_else(broker, place):
     job, other = place.job(), place.job()
     job.deploy()  # by an administrator

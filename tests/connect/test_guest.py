@@ -68,6 +68,10 @@ def for_bad(deed, **parts):
     return module(deed, b"bad", **parts)
 
 
+REGISTRY = """(import "redpanda_schema_registry" "check_abi_version_0" (func $registry_version))
+  (import "redpanda_schema_registry" "get_schema_definition_len"
+    (func $schema (param i32 i32) (result i32)))"""
+ASK_REGISTRY = "(drop (call $schema (i32.const 1) (i32.const 500)))"
 RECURSE = "(func $deeper (call $deeper) (call $deeper))"
 FAILURES = {
     "trap": (guests.trap_on(b"bad"), "trap", "trapped: wasm `unreachable`"),
@@ -86,6 +90,7 @@ FAILURES = {
         "output budget",
     ),
     "exit": (for_bad("(call $exit (i32.const 200))"), "exit", "exited with status 200"),
+    "registry": (for_bad(ASK_REGISTRY, more=REGISTRY), "trap", "called the schema registry"),
     "return": (for_bad("(return)"), "exit", "has returned"),
     "pointer": (for_bad("(drop (call $write (i32.const -9) (i32.const 5)))"), "trap", "out of bounds"),
     "log pointer": (for_bad("(call $print (i32.const -9) (i32.const 5))"), "trap", "pointer outside"),
@@ -139,6 +144,44 @@ def test_fuel_is_refilled_for_each_batch():
         assert all(guest.transform(inputs(b"a")) for _ in range(50))
 
 
+def test_a_module_that_only_links_the_registry_runs():
+    with started(module(first="(call $registry_version)", more=REGISTRY)) as guest:
+        assert len(guest.transform(inputs(b"a"))) == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "budgets"),
+    [
+        (guests.every(7, guests.burn(50_000)), {"fuel": 10_000}),
+        (guests.every(7, guests.burn(50_000), at=0), {"fuel": 10_000}),
+        (guests.every(7, guests.SLEEP), {}),
+        (guests.every(7, "(drop (call $write (i32.const 0) (i32.const 5000)))"), {"output_bytes": 4096}),
+        (guests.every(1, guests.LEAK), {"memory_bytes": 1 << 20}),
+    ],
+    ids=["collects garbage", "starts lazily", "time", "output", "leaks"],
+)
+def test_a_lone_record_does_not_pay_for_its_instance(code, budgets):
+    with started(code, **budgets) as guest:
+        for number in range(30):
+            assert [each.value for each in guest.transform(inputs(b"%d" % number))] == [b"%d" % number]
+
+
+@pytest.mark.parametrize("before", [0, 100])
+@pytest.mark.parametrize("others", [[], [b"good"] * 200, [b"x" * 200_000]], ids=["alone", "many", "large"])
+def test_a_costly_record_does_not_get_the_fuel_of_its_batch(others, before):
+    with started(for_bad(guests.burn(150_000)), fuel=100_000) as guest:
+        guest.transform(inputs(b"good") * before)
+        with pytest.raises(GuestFailed, match="ran out of fuel") as failed:
+            guest.transform(inputs(*others, b"bad", *others))
+        assert failed.value.index == len(others)
+
+
+def test_each_record_of_a_batch_gets_its_whole_fuel():
+    with started(module(guests.burn(80_000) + "(call $copy)"), fuel=100_000) as guest:
+        for _ in range(2):
+            assert len(guest.transform(inputs(b"a") * 100)) == 100
+
+
 def test_a_table_cannot_grow_without_bound():
     grown = "(i32.ge_s (table.grow $t (ref.null func) (i32.const 200000)) (i32.const 0))"
     with started(module(f"(if {grown} (then (call $copy)))", more="(table $t 1 funcref)")) as guest:
@@ -153,7 +196,7 @@ REFUSALS = {
     "text": (b"(module)", "is not WebAssembly"),
     "cut": (guests.copy()[:-9], "cannot be compiled"),
     "empty": (b"\0asm\1\0\0\0", "does not export memory"),
-    "registry": (module(more='(import "redpanda_schema_registry" "x" (func))'), "imports a schema registry"),
+    "registry": (module(first=ASK_REGISTRY, more=REGISTRY), "called the schema registry"),
     "stranger": (module(more='(import "env" "a\\nb" (func))'), r"imports env.a\\nb"),
     "unknown call": (module(more=wasi("sock_open", "i32")), "unknown import.*sock_open"),
     "later ABI": (module(abi=3), "unknown import.*check_abi_version_3"),

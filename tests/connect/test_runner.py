@@ -3,12 +3,13 @@
 import os
 import signal
 import sys
+import zlib
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import AdminClient, NewPartitions
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven.types import Operation, ResourceType
@@ -251,13 +252,62 @@ def test_a_producer_that_copies_the_mark_does_not_stop_a_transform(pipe):
     pipe.delivers(b"one", b"two")
 
 
+def test_a_dead_letter_topic_does_not_keep_a_broken_version(runner, pipe):
+    """The first record fails in both versions, so it is a dead letter. That is no success of the second."""
+    pipe.deploy(guests.trap_on(b"bad"), dead_letter=pipe.dead)
+    pipe.send(b"one")
+    runner.says(f"{pipe.name} has committed")
+    pipe.deploy(guests.trap_on(b""), dead_letter=pipe.dead)
+    runner.until(lambda: len(runner.children(pipe.name)) > 1)
+    pipe.send(b"bad", b"two", b"three")
+    pipe.delivers(b"one", b"two", b"three")
+    assert [value for value, _ in pipe.dead_letters(1)] == [b"bad"]
+    assert pipe.listed()["version"] == 1 and "rolled back" in pipe.listed()["reason"]
+
+
 @nightly
-def test_a_transform_can_begin_at_the_end(pipe):
-    pipe.send(b"old")
-    pipe.deploy(guests.copy(), start="latest")
-    pipe.becomes("running")
-    pipe.send(b"new")
-    pipe.delivers(b"new")
+def test_a_new_version_passes_over_an_output_that_the_broker_refuses_from_both(pipe):
+    pipe.send(b"one", b"x" * 3000, b"two")
+    pipe.deploy(guests.copy())
+    pipe.becomes("stopped", "refused")
+    pipe.deploy(guests.copy(), dead_letter=pipe.dead)
+    pipe.delivers(b"one", b"two")
+    assert pipe.listed()["version"] == 2
+
+
+def test_good_records_pass_one_by_one_and_in_a_backlog(pipe):
+    pipe.producer = Producer(pipe.connection.librdkafka(linger_ms=0))
+    pipe.send(*[b"good"] * 12)
+    pipe.deploy(guests.every(4, guests.burn(200_000)), fuel=100_000)
+    for count in range(12, 18):
+        pipe.delivers(*[b"good"] * count)
+        pipe.send(b"good")
+
+
+def test_keys_are_placed_as_by_java_unless_the_deployment_says_otherwise(runner, pipe, stack):
+    admin = AdminClient(pipe.connection.librdkafka())
+    for grown in admin.create_partitions(
+        [NewPartitions(each, 5) for each in (pipe.input, pipe.output)]
+    ).values():
+        grown.result(60)
+    java = Producer(pipe.connection.librdkafka(partitioner="murmur2_random"))
+    reader = stack.enter_context(CommittedReader(pipe.connection, pipe.output, 5))
+    keys, placed = [b"key %d" % number for number in range(20)], {}
+
+    def partitions(value):
+        for key in keys:
+            java.produce(
+                pipe.input, value, key, on_delivery=lambda _, m: placed.update({m.key(): m.partition()})
+            )
+        assert java.flush(60) == 0
+        runner.until(lambda: reader.values().count(value) == len(keys))
+        return {each.key(): each.partition() for each in reader.messages if each.value() == value}
+
+    pipe.deploy(guests.copy())
+    assert partitions(b"first") == placed
+    pipe.deploy(guests.copy(), partitioner="crc32")
+    runner.until(lambda: len(runner.children(pipe.name)) > 1)
+    assert partitions(b"second") == {key: zlib.crc32(key) % 5 for key in keys} != placed
 
 
 @pytest.fixture
@@ -271,6 +321,37 @@ def tenant_pipe(broker, stack, tmp_path):
         return Pipe(broker, own, stack, account)
 
     return made
+
+
+def create_input_anew(pipe, *values):
+    admin = AdminClient(pipe.connection.librdkafka())
+    admin.delete_topics([pipe.input])[pipe.input].result(60)
+    with Client(pipe.connection) as kafka:
+        kafka.create_topic(pipe.input)
+    pipe.producer = Producer(pipe.connection.librdkafka())
+    pipe.send(*values)
+
+
+def test_latest_is_the_moment_of_deploy_and_a_new_input_is_read_from_its_beginning(tenant_pipe):
+    pipe = tenant_pipe()
+    pipe.send(b"old")
+    pipe.deploy(guests.copy(), start="latest")
+    pipe.send(b"a")
+    pipe.deploy(guests.copy(), start="latest")
+    assert pipe.listed()["lag"] == 1
+    runner = pipe.runner.start()
+    pipe.delivers(b"a")
+
+    [child] = runner.children(pipe.name)
+    os.kill(child, signal.SIGSTOP)  # It does not see the topic missing, or shorter than its position.
+    create_input_anew(pipe, b"b", b"c", b"d")
+    os.kill(child, signal.SIGCONT)
+    pipe.delivers(b"a", b"b", b"c", b"d")
+
+    assert runner.stop() == 0
+    create_input_anew(pipe, b"e", b"f")
+    runner.start()
+    pipe.delivers(b"a", b"b", b"c", b"d", b"e", b"f")
 
 
 @pytest.mark.parametrize(

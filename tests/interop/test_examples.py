@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -19,7 +20,7 @@ EXAMPLES = ROOT / "examples"
 
 @pytest.fixture(scope="module")
 def broker():
-    topics = {"orders": 3, "lines": 1, "events": 1, "diagnoses": 1}
+    topics = {"orders": 3, "lines": 1, "events": 1, "diagnoses": 1, "invoices": 1}
     with Broker(topics=topics, tls=True, users={"ann": "secret"}) as running:
         yield running
 
@@ -54,10 +55,12 @@ def run(broker: Broker, tmp_path: Path):
     return start
 
 
-def test_orders_and_billing(run) -> None:
+def test_orders_billing_and_invoices(run, broker: Broker) -> None:
     assert len(run("orders.py", "10")) == 10
     billed = run("billing.py", "7") + run("billing.py", "3")
     assert sorted(billed) == sorted(f"billed order {number}: tea" for number in range(10))
+    assert run("invoices.py", "7") + run("invoices.py", "3") == []
+    assert sorted(json.loads(each.value)["order"] for each in broker.records("invoices")) == list(range(10))
 
 
 def test_upload(run, broker: Broker) -> None:

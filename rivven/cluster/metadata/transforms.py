@@ -19,8 +19,11 @@ from rivven.errors import ErrorCode, RivvenError
 TRANSFORMS_MAX = 200
 """Transforms of the root, or of all namespaces of one tenant together."""
 
+PLACEMENT_LEVEL = 7
+"""The cluster level of a deployment's `partitioner`, `input_id` and `start_offsets`."""
 
-class Deployment(Struct, frozen=True, kw_only=True):
+
+class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the cluster signs. Topics have the names of their namespace."""
 
     name: str
@@ -38,6 +41,14 @@ class Deployment(Struct, frozen=True, kw_only=True):
     output_bytes: int
     timeout_ms: int
     deployer: str
+    partitioner: str = "crc32"
+    input_id: str = ""
+    start_offsets: tuple[int, ...] = ()
+    """With `start` latest: where the partitions of the topic with `input_id` ended at the deployment."""
+
+    @property
+    def needs_placement_level(self) -> bool:
+        return self.partitioner != "crc32" or bool(self.input_id)
 
 
 class Deployed(Struct, frozen=True, omit_defaults=True):
@@ -69,11 +80,13 @@ class Transform(Struct, frozen=True, omit_defaults=True):
     """Why the current deployment has replaced a later one."""
 
 
-class TransformDropped(Struct, frozen=True):
+class TransformDropped(Struct, frozen=True, omit_defaults=True):
     """It carries the last serial number, so that the numbers still rise when all transforms are gone."""
 
     name: str
     last_serial: int
+    crc32: bool = False
+    """Whether a later transform of this name keeps that partitioner, as it keeps the group's offsets."""
 
 
 class DeployTransform(Struct, frozen=True):
@@ -118,6 +131,14 @@ class Transforms:
         self.version = 0
         self.by_name: dict[str, Transform] = {}
         self._last_serial = 0
+        self._dropped_crc32: dict[str, None] = {}
+        """The names of the last TRANSFORMS_MAX deleted transforms with that partitioner."""
+
+    def partitioner_of(self, name: str) -> str | None:
+        """None for a new name."""
+        if name in self.by_name:
+            return self.by_name[name].current.deployment.partitioner
+        return "crc32" if name in self._dropped_crc32 else None
 
     def get(self, name: str) -> Transform:
         if name not in self.by_name:
@@ -134,7 +155,8 @@ class Transforms:
             return self._deploy(command.deployed, image, now_ms)
         before = after = self.get(command.name)
         if isinstance(command, DeleteTransform):
-            return (TransformDropped(command.name, self._last_serial),), before
+            crc32 = before.current.deployment.partitioner == "crc32" and has_placement(image.of(Nodes))
+            return (TransformDropped(command.name, self._last_serial, crc32),), before
         if command.serial == before.current.deployment.serial:
             if isinstance(command, NarrowMasked):
                 masked = tuple(each for each in before.current.masked if each in command.masked)
@@ -148,6 +170,8 @@ class Transforms:
 
     def _deploy(self, deployed: Deployed, image: Image, now_ms: int) -> Decided:
         image.of(Nodes).require_level(WASM_LEVEL, "transforms")
+        if deployed.deployment.needs_placement_level:
+            image.of(Nodes).require_level(PLACEMENT_LEVEL, "transforms with the partitioner murmur2")
         name, deployed = deployed.deployment.name, self._numbered(deployed)
         if refusal := module_refusal(deployed, image):
             raise RivvenError(refusal, ErrorCode.POLICY_VIOLATION)
@@ -177,16 +201,26 @@ class Transforms:
 
     def apply(self, event: Transform | TransformDropped, version: int) -> None:
         self.version = version
+        self._dropped_crc32.pop(event.name, None)
         if isinstance(event, Transform):
             self.by_name[event.name] = event
             self._last_serial = max(self._last_serial, event.current.deployment.serial)
         else:
             self.by_name.pop(event.name, None)
             self._last_serial = event.last_serial
+            if event.crc32:
+                self._dropped_crc32[event.name] = None
+                if len(self._dropped_crc32) > TRANSFORMS_MAX:
+                    del self._dropped_crc32[next(iter(self._dropped_crc32))]
 
     def events(self) -> Iterator[Transform | TransformDropped]:
         counted = [TransformDropped("", self._last_serial)] if self._last_serial else []
-        return iter([*counted, *self.by_name.values()])
+        dropped = [TransformDropped(name, self._last_serial, True) for name in self._dropped_crc32]
+        return iter([*counted, *dropped, *self.by_name.values()])
+
+
+def has_placement(nodes: Nodes) -> bool:
+    return not nodes.by_id or nodes.level >= PLACEMENT_LEVEL
 
 
 def module_refusal(deployed: Deployed, image: Image) -> str:

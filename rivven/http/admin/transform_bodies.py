@@ -24,8 +24,13 @@ class DeploymentRequest(Input):
     outputs: list[TopicName] = Field(min_length=1, max_length=OUTPUTS_MAX)
     on_error: Literal["stop", "dead_letter"] = "stop"
     dead_letter: TopicName | None = Field(default=None, description="It goes with on_error dead_letter.")
-    start: Literal["earliest", "latest"] = Field(default="earliest", description="Without committed offsets.")
-    fuel: int = Field(default=1_000_000, ge=1, le=10**12, description="For each record.")
+    start: Literal["earliest", "latest"] = Field(
+        default="earliest", description="Without committed offsets; latest is the moment of this request."
+    )
+    partitioner: Literal["murmur2", "crc32"] | None = Field(
+        default=None, description="By default the one that the transform has, and murmur2 for a new name."
+    )
+    fuel: int = Field(default=20_000_000, ge=1, le=10**12, description="For each record.")
     memory_bytes: int = Field(default=64 << 20, ge=64 << 10, le=1 << 30)
     output_bytes: int = Field(default=32 << 20, ge=1, le=256 << 20, description="For each batch.")
     timeout_ms: int = Field(default=10_000, ge=1, le=30_000, description="For each batch.")
@@ -49,6 +54,7 @@ class TransformInfo(BaseModel):
     on_error: str
     dead_letter: str | None
     start: str
+    partitioner: str
     fuel: int
     memory_bytes: int
     output_bytes: int
@@ -89,6 +95,7 @@ class RunnerReport(AboutDeployment):
     ] = ""  # fmt: skip
     partition: int | None = Field(default=None, ge=0, lt=2**31)
     offset: int | None = Field(default=None, ge=0, lt=2**63)
+    regression: bool = Field(default=False, description="The previous deployment handles this record.")
 
 
 class RunnerLogs(AboutDeployment):

@@ -45,6 +45,8 @@ def assert_the_transform_goes_on(features):
     with features.transforming() as output:
         features.cluster.until(lambda: len(output.values()) >= 3)
         assert output.values() == [b"first", b"second", b"third"]
+    with admin_of(features.cluster[1]) as admin:
+        assert [each["partitioner"] for each in admin.transforms()] == ["crc32"]
 
 
 def assert_the_bridge_goes_on(features, monkeypatch):

@@ -69,7 +69,7 @@ _POLICY = {"subject": "role:{name}", "object": "stream:{realm}/{name}", "action"
 _TOKEN = {"id": "{ids.token}"}
 _MASK = {"name": "mask", "topics": ["{name}-masked"], "type": "MaskField", "config": {"fields": ["{name}"]}}
 _DEPLOYMENT = {"module": "{name}", "input": "{name}", "outputs": ["{name}-changelog"], "start": "earliest"}
-_DEPLOYMENT |= {"version": 1, "on_error": "stop", "dead_letter": None}
+_DEPLOYMENT |= {"version": 1, "on_error": "stop", "dead_letter": None, "partitioner": "murmur2"}
 _RUNNER = {"runner": "runner", "serial": "{ids.serial}"}
 _RULE = {
     "resource_type": 2,
