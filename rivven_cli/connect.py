@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import done
 from rivven_cli.session import CliSession, pass_session
+
+if TYPE_CHECKING:
+    from rivven_connect.config import ConnectConfig
 
 
 @click.command()
@@ -19,14 +24,37 @@ from rivven_cli.session import CliSession, pass_session
     metavar="FILE",
     help="What to run: connect.yaml.",
 )
+@click.option("--check", is_flag=True, help="Try the file, the databases and the broker, and change nothing.")
 @pass_session
-def connect(session: CliSession, file: Path) -> None:
+def connect(session: CliSession, file: Path, check: bool) -> None:
     """Run signed transforms and sources, each in a process of its own, until SIGTERM or Ctrl-C."""
     from rivven.config.problems import ConfigError
     from rivven_connect.config import load_connect
     from rivven_connect.supervisor import supervise
 
     try:
-        supervise(load_connect(file), session.connection.profile)
+        config = load_connect(file)
+        if check:
+            _check(session, config)
+        else:
+            supervise(config, session.connection.profile)
     except ConfigError as error:
         raise CommandFailed(str(error), code=Exit.CONFIG) from None
+
+
+def _check(session: CliSession, config: ConnectConfig) -> None:
+    from rivven_client.administration import Admin
+    from rivven_client.profile import ProfileError
+    from rivven_connect.trial import try_runner
+
+    admin: Admin | ProfileError
+    try:
+        admin = Admin(given=session.connection.profile, timeout_s=session.timeout_s)
+    except ProfileError as error:
+        admin = error
+    failed = []
+    for part, result, text in try_runner(config, admin):
+        done("table", f"{result:<8} {part}: {text}", {})
+        failed += [part] if result == "failed" else []
+    if failed:
+        raise CommandFailed(f"the check has failed for: {', '.join(dict.fromkeys(failed))}")

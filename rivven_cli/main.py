@@ -27,6 +27,7 @@ COMMANDS = {
     "cache": CommandPlace("rivven_cli.cache", "cache", "Create caches; get, put and remove their entries."),
     "schema": CommandPlace("rivven_cli.schema", "schema", "Register, check, show and delete schemas."),
     "connect": CommandPlace("rivven_cli.connect", "connect", "Run signed transforms and sources."),
+    "source": CommandPlace("rivven_cli.source", "source", "Show the state and lag of sources."),
     "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),
     "export": CommandPlace("rivven_cli.apply", "export", "Print such a file of all that there is."),
     "top": CommandPlace("rivven_cli.top", "top", "Watch topics, groups with lag, and connections."),

@@ -16,6 +16,7 @@ from rivven_client.rbac import AwaitedRbacCalls
 from rivven_client.registry import AwaitedSchemaCalls
 from rivven_client.remote import AwaitedRemoteCalls
 from rivven_client.sharing import AwaitedSharingCalls
+from rivven_client.sources import AwaitedSourceCalls
 from rivven_client.tenants import AwaitedTenantCalls
 from rivven_client.transforms import AwaitedTransformCalls
 from rivven_client.wasm import AwaitedWasmCalls
@@ -25,6 +26,7 @@ class Admin(
     AwaitedBridgeCalls,
     AwaitedDataRuleCalls,
     AwaitedTransformCalls,
+    AwaitedSourceCalls,
     AwaitedSchemaCalls,
     AwaitedDeclaredCalls,
     AwaitedRbacCalls,

@@ -31,6 +31,7 @@ from rivven_client.rbac import RbacCalls
 from rivven_client.registry import SchemaCalls
 from rivven_client.remote import RemoteCalls
 from rivven_client.sharing import SharingCalls
+from rivven_client.sources import SourceCalls
 from rivven_client.tenants import TenantCalls
 from rivven_client.transforms import TransformCalls
 from rivven_client.wasm import WasmCalls
@@ -44,6 +45,7 @@ class Admin(
     BridgeCalls,
     DataRuleCalls,
     TransformCalls,
+    SourceCalls,
     SchemaCalls,
     DeclaredCalls,
     RbacCalls,

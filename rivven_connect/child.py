@@ -62,10 +62,13 @@ def _run_source(order: Message, stop: threading.Event, say: Callable[[Message], 
     from rivven_connect.config import SourceEntry, section
     from rivven_connect.postgres.settings import SourceStopped
     from rivven_connect.postgres.source import run
+    from rivven_connect.postgres.watching import watched
 
     connection = Connection(Profile(**order["profile"]), program="rivven-connect")
+    source = section(order["source"], SourceEntry)
     try:
-        run(order["name"], section(order["source"], SourceEntry), connection, stop)
+        with watched(order["name"], source.config, say) as status:
+            run(order["name"], source, connection, stop, status)
     except SourceStopped as stopped:
         say({"reason": str(stopped)})
 

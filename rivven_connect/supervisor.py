@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import threading
+from time import monotonic
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ from rivven_client.profile import Profile
 from rivven_connect.children import ConnectChild, RestartPauses, plain_profile
 from rivven_connect.config import ConnectConfig, SourceEntry, secrets_of, section
 from rivven_connect.keeping import TransformRunner
+from rivven_connect.reporting import SourceReporter, SourceView
 
 _log = get_logger("rivven.connect")
 
@@ -21,10 +23,13 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
     """Returns after SIGTERM or Ctrl-C, when all children have ended."""
     logging = msgspec.structs.asdict(config.logging)
     stop = threading.Event()
-    threads = [
-        threading.Thread(target=_keep_source, args=(name, source, profile, logging, stop))
-        for name, source in config.sources.items()
-    ]
+    threads = []
+    for name, source in config.sources.items():
+        view = SourceView()
+        threads += [
+            threading.Thread(target=_keep_source, args=(name, source, profile, logging, view, stop)),
+            SourceReporter(name, profile, view, stop),
+        ]
     if config.transforms is not None:
         threads.append(
             threading.Thread(target=TransformRunner(config.transforms, profile, logging, stop).run)
@@ -43,7 +48,7 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
 
 
 def _keep_source(
-    name: str, source: Any, profile: Profile, logging: dict[str, str], stop: threading.Event
+    name: str, source: Any, profile: Profile, logging: dict[str, str], view: SourceView, stop: threading.Event
 ) -> None:
     order = {"kind": "source", "name": name, "source": source, "logging": logging}
     references = secrets_of(section(source, SourceEntry))
@@ -53,15 +58,19 @@ def _keep_source(
         try:
             with ConnectChild(order | {"profile": plain_profile(profile)}, variables) as child:
                 _log.info("a source starts", source=name, pid=child.pid)
-                said = []
+                view.started(monotonic())
+                reason = ""
                 while not child.ended and not stop.is_set():
-                    said += child.hear(0.1)
+                    for message in child.hear(0.1):
+                        view.hear(message, monotonic())
+                        reason = message.get("reason", reason)
                 if stop.is_set():
                     child.stop()
                     return
-                reason = said[-1]["reason"] if said else child.fate
+                reason = reason or child.fate
         except OSError as error:
             reason = f"its process cannot be started: {error.strerror}"
+        view.stopped(reason)
         pause_s = pauses.next()
         _log.error(f"the source {name} has stopped: {reason}", again_in_s=pause_s)
         stop.wait(pause_s)

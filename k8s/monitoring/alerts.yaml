@@ -104,6 +104,19 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The source of a bridge does not answer, or refuses it.
+        - alert: RivvenSourceDown
+          # A stopped source is tried again, and may be up for a moment each time.
+          expr: max without (instance, pod, node_id) (avg_over_time(rivven_source_up[5m])) < 0.5
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: A PostgreSQL source has stopped, waits or no longer reports.
+        - alert: RivvenSourceLagging
+          expr: max without (instance, pod, node_id) (rivven_source_lag_seconds) > 300
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A PostgreSQL source is more than five minutes behind its database.
         - alert: RivvenConnectionsRefused
           expr: rate(rivven_connections_refused_total[5m]) > 0
           for: 10m

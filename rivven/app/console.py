@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from rivven.http.rule_review import RuleReview
     from rivven.http.rule_trial import RuleTrial
     from rivven.rights.explain import Explainer
+    from rivven.telemetry.source_board import SourceBoard
 
 LOADING_TRIES = 50
 
@@ -57,6 +58,7 @@ class ConsoleParts:
             s.data_rules.findings,
             recorder.charts,
             s.transactions,
+            cache(partial(_source_board, s)),
         )
         self._data_rules = s.data_rules
         self._metadata = s.metadata
@@ -161,6 +163,17 @@ def _cache_indexes(s: Services) -> CacheIndexes:
     from rivven.api.cache_index import CacheIndexes
 
     return CacheIndexes(s.handles, s.metadata, s.clock, s.config.limits.cache_memory_bytes)
+
+
+def _source_board(s: Services) -> SourceBoard:
+    from rivven.telemetry.source_board import SourceBoard
+
+    def exists(realm: str, number: int) -> bool:
+        return (found := s.metadata.image.realms.find(realm)) is not None and found.number == number
+
+    board = SourceBoard(s.clock.monotonic, exists)
+    s.metrics.refreshers.append(partial(board.show_in, s.metrics))
+    return board
 
 
 async def _ids_like_stored_names(s: Services) -> list[str]:

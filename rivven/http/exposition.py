@@ -57,7 +57,8 @@ class Exposition:
         def families() -> list[AnyFamily]:
             shown = metrics.tenants_public if tenants is None else tenants
             lag = metrics.tenant_lag.families() if metrics.tenant_lag else []
-            return metrics.families() + (metrics.of_tenants() + lag if shown else [])
+            sources = metrics.tenant_sources.families() if metrics.tenant_sources else []
+            return metrics.families() + (metrics.of_tenants() + lag + sources if shown else [])
 
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(MetricsCollector(families))

@@ -18,6 +18,7 @@ from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.replication_metrics import ReplicationMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
+from rivven.telemetry.source_metrics import SourceMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics
@@ -41,6 +42,8 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self.lag = LagMetrics()
         self.bridges = BridgeMetrics()
         self.tenant_lag: LagMetrics | None = None
+        self.sources = SourceMetrics()
+        self.tenant_sources: SourceMetrics | None = None
         self._define_network()
         self._define_requests()
         self._define_security()
@@ -49,8 +52,8 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self._define_transactions()
         self._define_loop()
         self._define_membership()
-        self._families.update((family.name, family) for family in self.lag.families())
-        self._families.update((family.name, family) for family in self.bridges.families())
+        for part in (self.lag, self.bridges, self.sources):
+            self._families.update((family.name, family) for family in part.families())
 
     async def refresh(self) -> None:
         """Measure what takes time or needs other nodes. A scrape awaits this first."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from rivven.telemetry.logs import get_logger
 from rivven_client.failures import NotAllowed
+from rivven_connect.postgres.checks import check_origin, check_slot, origin_of
 from rivven_connect.postgres.database import START_OVER, Database, SourceTable, lsn_of
 from rivven_connect.postgres.names import matches
 from rivven_connect.postgres.outbox import Outbox, RowsRefused, SourcePosition, StopRequested, TableTopics
@@ -153,42 +154,17 @@ class Capture:
         return self._waiting.run("make its slot", replication, lambda: replication.create_slot(self._slot))[0]
 
     def _resume(self) -> None:
-        system, timeline, end, _ = self._replication.ask("IDENTIFY_SYSTEM")[0]
-        database = self._catalog.ask("select oid from pg_database where datname = current_database()")[0][0]
-        origin = {"server": str(system), "timeline": str(timeline), "database": str(database)}
-        origin |= {"slot": self._slot, "publication": self._publication}
-        stored = self._outbox.take_over()
-        if stored is None or (not stored.lsn and stored.origin != origin):
-            if self._catalog.slot(self._slot) is not None:
-                raise SourceStopped(
-                    f"the slot {self._slot} exists, but {self._outbox.topic} has no position for it; if it "
-                    "is another source's, set `slot`, and else drop it to start over with a new snapshot"
-                )
-            stored = SourcePosition(origin)
-        if other := [what for what in origin if origin[what] != stored.origin.get(what)]:
-            raise SourceStopped(
-                f"the position in {self._outbox.topic} is that of another {other[0]}, as after a restore, a "
-                f"failover or a change of the source's config; go back to the old one, or {START_OVER}"
-            )
-        # A run that was not yet fenced may have gone on since the first look at the log's end.
-        if stored.lsn > lsn_of(end) and stored.lsn > lsn_of(self._replication.ask("IDENTIFY_SYSTEM")[0][2]):
+        origin = origin_of(self._replication, self._catalog, self._slot, self._publication)
+        stored = check_origin(self._outbox.take_over(), origin, self._catalog, self._outbox.topic)
+        # The log's end is asked for after the fence, because the last run may have gone on until then.
+        if stored.lsn > lsn_of(self._replication.ask("IDENTIFY_SYSTEM")[0][2]):
             raise SourceStopped(_RESTORED)
         self._position = stored
         if stored.lsn:
             self._check_slot()
 
     def _check_slot(self) -> int:
-        """What the slot has confirmed."""
-        slot = self._catalog.slot(self._slot)
-        if slot is None:
-            fault = "is lost"
-        elif slot.get("wal_status") == "lost" or slot.get("invalidation_reason"):
-            fault = "is lost: the database has invalidated it (see max_slot_wal_keep_size)"
-        elif (confirmed := lsn_of(slot["confirmed_flush_lsn"] or "FFFFFFFF/0")) > self._position.lsn:
-            fault = "is ahead of the stored position"
-        else:
-            return confirmed
-        raise SourceStopped(f"the slot {self._slot} {fault}, so changes are missing; {START_OVER}")
+        return check_slot(self._slot, self._catalog.slot(self._slot), self._position.lsn)
 
     def _adopt(self, look: CatalogLook) -> None:
         self._followed.compare(look)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rivven_connect.masking import Masking
-from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.database import START_OVER, Database, SourceTable, lsn_of
 from rivven_connect.postgres.envelope import topic_of
 from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of, quoted
+from rivven_connect.postgres.outbox import SourcePosition
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 
 
@@ -50,6 +51,46 @@ def check_database(name: str, settings: PostgresSettings, masking: Masking, data
         raise SourceStopped(f"MaskField names {', '.join(unknown)}, which no table has; correct `fields`")
     topics = _topics(name, settings, names)
     return Findings(tables, topics, *_check_publication(name, settings, tables, database), warnings)
+
+
+def origin_of(replication: Database, catalog: Database, slot: str, publication: str) -> dict[str, str]:
+    """As in `SourcePosition`."""
+    system, timeline, *_ = replication.ask("IDENTIFY_SYSTEM")[0]
+    database = catalog.ask("select oid from pg_database where datname = current_database()")[0][0]
+    origin = {"server": str(system), "timeline": str(timeline), "database": str(database)}
+    return origin | {"slot": slot, "publication": publication}
+
+
+def check_origin(
+    stored: SourcePosition | None, origin: dict[str, str], catalog: Database, topic: str
+) -> SourcePosition:
+    """The position at which the source begins. `stored` is from `topic`. Raises SourceStopped."""
+    if stored is None or (not stored.lsn and stored.origin != origin):
+        if catalog.slot(origin["slot"]) is not None:
+            raise SourceStopped(
+                f"the slot {origin['slot']} exists, but {topic} has no position for it; if it "
+                "is another source's, set `slot`, and else drop it to start over with a new snapshot"
+            )
+        return SourcePosition(origin)
+    if other := [what for what in origin if origin[what] != stored.origin.get(what)]:
+        raise SourceStopped(
+            f"the position in {topic} is that of another {other[0]}, as after a restore, a "
+            f"failover or a change of the source's config; go back to the old one, or {START_OVER}"
+        )
+    return stored
+
+
+def check_slot(name: str, slot: dict[str, Any] | None, lsn: int) -> int:
+    """What the slot has confirmed. Raises SourceStopped unless it has all changes from `lsn` on."""
+    if slot is None:
+        fault = "is lost"
+    elif slot.get("wal_status") == "lost" or slot.get("invalidation_reason"):
+        fault = "is lost: the database has invalidated it (see max_slot_wal_keep_size)"
+    elif (confirmed := lsn_of(slot["confirmed_flush_lsn"] or "FFFFFFFF/0")) > lsn:
+        fault = "is ahead of the stored position"
+    else:
+        return confirmed
+    raise SourceStopped(f"the slot {name} {fault}, so changes are missing; {START_OVER}")
 
 
 def _check_server(database: Database) -> None:

@@ -7,6 +7,7 @@ import re
 import ssl
 from collections.abc import Callable, Sequence
 from functools import cache
+from threading import Lock
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -123,6 +124,9 @@ _WITH_HOLES = re.compile(r"SQL_ASCII|WIN\d+|LATIN3|ISO_8859_[678]")
 """Encodings that store bytes which PostgreSQL then fails to convert. The source converts them itself."""
 
 _log = get_logger("rivven.connect")
+
+_environment = Lock()
+"""A connection hides variables while it is made, and another thread's password may be in one of them."""
 
 _ESCAPE = re.compile(r"\\(.)")
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "\\": "\\"}
@@ -301,14 +305,15 @@ class Database:
     """One connection, on which every statement commits unless it follows a BEGIN."""
 
     def __init__(self, settings: PostgresSettings, *, replication: bool = False) -> None:
-        login = _login(settings)
-        # libpq takes from these variables whatever it is not told: another address, a service, options.
-        hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("PG")}
-        try:
-            factory = LogicalReplicationConnection if replication else None
-            self.connection: Any = psycopg2.connect(connection_factory=factory, **login)
-        finally:
-            os.environ.update(hidden)
+        with _environment:
+            login = _login(settings)
+            # libpq takes from these variables whatever it is not told: another address, a service, options.
+            hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("PG")}
+            try:
+                factory = LogicalReplicationConnection if replication else None
+                self.connection: Any = psycopg2.connect(connection_factory=factory, **login)
+            finally:
+                os.environ.update(hidden)
         self.version: int = self.connection.server_version // 10_000
         stored = self.connection.get_parameter_status("server_encoding") or ""
         self.encoding: str = stored if _WITH_HOLES.fullmatch(stored) else "UTF8"

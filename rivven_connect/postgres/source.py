@@ -64,7 +64,7 @@ def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, st
         except (psycopg2.Error, KafkaException, ClientFailed) as error:
             if status.state == "streaming":
                 pause_s, told = PAUSE_S, ""
-            if (reason := _outage(error)) != told:
+            if (reason := outage(error)) != told:
                 told = reason
                 _log.warning(f"the source tries again: {reason}")
             status.enter("retrying", reason)
@@ -104,7 +104,7 @@ def _capture(
             capture.stream()
 
 
-def _outage(error: Exception) -> str:
+def outage(error: Exception) -> str:
     """One line about a failure that may pass. Raises SourceStopped for any other."""
     if isinstance(error, psycopg2.Error):
         state = error.state if isinstance(error, StreamEnded) else error.pgcode

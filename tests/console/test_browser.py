@@ -27,6 +27,7 @@ from tests.shipped import trail
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.browser import CHROMIUM, Browser
 from tests.shipped.connection import Account
+from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
 pytestmark = [
@@ -176,6 +177,38 @@ def test_each_page(console, name):
     console.picture(name)
     console.screen(360)
     assert console.fits()
+
+
+def test_the_page_of_sources(console, broker):
+    snapshot = {"snapshot_table": "public.invoices", "snapshot_rows": 420_000, "snapshot_tables_left": 2}
+    reports = {
+        "billing": {
+            "state": "snapshot",
+            "snapshot_estimated_rows": 1_200_000,
+            "lag_bytes": 90_000,
+            **snapshot,
+        },
+        "crm": {"state": "waiting", "waits_for": "the prepared transaction 'import-7'", "lag_bytes": 7 << 20},
+        "shop": {"state": "streaming", "lag_bytes": 0, "lag_seconds": 0},
+    }
+
+    def shows(*texts):
+        """A source turns silent unless it is reported again."""
+        for name, report in reports.items():
+            admin.report_source(name, {"runner": "connect-0-7", "lag_seconds": 95} | report)
+        console.go("sources")
+        return all(text in " ".join(console.text().split()) for text in texts)
+
+    with admin_of(broker) as admin:
+        until(
+            lambda: shows("420,000 of about 1,200,000 rows", "'import-7'", "7 MiB 1.6 minutes", "streaming")
+        )
+        console.picture("sources")
+        console.screen(360)
+        assert console.fits()
+        reports["shop"] = {"state": "stopped", "reason": HOSTILE}
+        until(lambda: shows(HOSTILE))
+        assert not console.run("window.hacked")
 
 
 def test_the_page_of_bridges_says_how_to_create_one(console):

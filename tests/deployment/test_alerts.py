@@ -38,6 +38,8 @@ CAUSES = [
     ("BridgeStopped", "rivven_bridge_stopped_partitions", "0+0", "1+0"),
     ("BridgeSkips", "rivven_bridge_skipped", "0+0", "1+0"),
     ("BridgeSourceDown", "rivven_bridge_source_up", "1+0", "0+0"),
+    ("SourceDown", "rivven_source_up", "1+0", "0+0"),
+    ("SourceLagging", "rivven_source_lag_seconds", "2+0", "0+60"),
     ("ConnectionsRefused", "rivven_connections_refused_total", "5+0", "0+1"),
     ("RequestsFailing", "rivven_requests_failed_total", "1+0", "_x15 1+0"),
     ("LoginsFailing", "rivven_authentication_failures_total", "0+11", "0+13"),

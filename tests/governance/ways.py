@@ -83,6 +83,7 @@ NO_WAYS = {
     ),
     "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
     " rivven.app.tenant_audit_topics, rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
+    "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It is an ordinary client.": "rivven_cli.bench_sockets",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"

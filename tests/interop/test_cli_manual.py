@@ -147,6 +147,7 @@ LINES = [
     ("topic create dirty", "dirty"),
     ("topic create cleaned", "cleaned"),
     ("transform deploy clean --input dirty --output cleaned --fuel 1000000 --memory 64MiB", "version 3"),
+    ("source list", "LAG BYTES"),
     ("transform list", "pending"),
     ("transform logs clean", ""),
     ("transform delete clean --yes", "deleted"),
@@ -285,6 +286,7 @@ def test_every_documented_command_is_run_here() -> None:
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", (DOCS / "cluster.md").read_text(), re.DOTALL))
     run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/remote types those.
+    run |= {"source forget"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
     run |= set(re.findall(r"^rivven (bridge \w+)", bridges, re.MULTILINE))  # tests/bridges types those.
     assert run == {name for name, _ in documented_commands()}

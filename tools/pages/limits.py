@@ -540,6 +540,19 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("offsets that a mirror passes over at once", "bridges.copy:LEAP_MAX", "the partition stops"),
         L("accepted gaps of a partition", "cluster.metadata.bridges:GAPS_MAX", "older ones are only audited"),
     ),
+    "Reports of sources": (
+        L(
+            "sources of the root, and of all tenants together",
+            "telemetry.source_board:SOURCES_MAX",
+            "the oldest report of the root, or of the tenant with the most, is forgotten",
+        ),
+        L(
+            "a text in a report",
+            "http.admin.sources:REPORT_CHARACTERS_MAX",
+            "the runner cuts it",
+            "characters",
+        ),
+    ),
     "Deployments of transforms": (
         L("outputs of a transform", "http.admin.transform_bodies:OUTPUTS_MAX", "422"),
         L(

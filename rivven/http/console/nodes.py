@@ -29,6 +29,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
 from rivven.telemetry.history import Charts
+from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import AbortTransaction
 
@@ -131,6 +132,13 @@ class ReadPrinted(Struct, tag="printed"):
     key: str
 
 
+class KeepSource(Struct, tag="source"):
+    """A runner's report, which every node keeps, or None to forget the source. From level 7."""
+
+    key: SourceKey
+    facts: SourceFacts | None
+
+
 class ReadHistory(Struct, tag="history"):
     key: int
     from_ms: int
@@ -146,6 +154,7 @@ Question = (
     ListIdsLikeStoredNames
     | ReadHistory
     | ReadPrinted
+    | KeepSource
     | AbortOngoing
     | ListFindings
     | KafkaCall
@@ -176,6 +185,7 @@ class ConsoleNodes:
         findings: Callable[[str], list[dict[str, Any]]],
         charts: Callable[[int, int], Awaitable[Charts]],
         transactions: Transactions,
+        sources: Callable[[], SourceBoard],
     ) -> None:
         self.node_id = node_id
         self._links = links
@@ -189,6 +199,7 @@ class ConsoleNodes:
         self._findings = findings
         self._charts = charts
         self._transactions = transactions
+        self.sources = sources
         self.printed: dict[str, deque[tuple[Any, ...]]] = {}
         """The logs of transforms. `http/transforms` fills and bounds them."""
         self._verifying = asyncio.Lock()
@@ -229,6 +240,8 @@ class ConsoleNodes:
             return self._findings(question.prefix)
         if isinstance(question, ReadPrinted):
             return list(self.printed.get(question.key, ()))
+        if isinstance(question, KeepSource):
+            return self.sources().keep(question.key, question.facts)
         if isinstance(question, ReadHistory):
             return await self._charts(question.key, question.from_ms)
         if isinstance(question, AbortOngoing):

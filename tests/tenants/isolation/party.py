@@ -117,6 +117,7 @@ class Party:
         self._furnish_rules(aim)
         self._furnish_subject(aim)
         self._furnish_transform(aim)
+        self.visit("POST /v1/sources/{name}/reports", aim)
         self._furnish_session(aim)
 
     def _furnish_transform(self, aim):

@@ -186,6 +186,10 @@ CASES = {
     "DELETE /v1/wasm/modules/{name}/{version}": {"version": "2"},
     "GET /v1/wasm/revocations": {},
     "POST /v1/wasm/revocations": {"sha256": "0" * 64},
+    "GET /v1/sources": {},
+    "POST /v1/sources/{name}/reports": {"runner": "runner", "state": "ended"}
+    | {"waits_for": "{name}", "snapshot_table": "{name}"},
+    "DELETE /v1/sources/{name}": {},
     "GET /v1/transforms": {},
     "PUT /v1/transforms/{name}": _DEPLOYMENT,
     "DELETE /v1/transforms/{name}": {},

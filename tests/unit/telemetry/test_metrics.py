@@ -242,6 +242,17 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.lag.show([(("g", "t"), 7)], 2, 3)
     lag = {"records": {("g", "t"): 7}, "omitted_series": {(): 2}, "unknown_offsets": {(): 3}}
     expected |= {f"rivven_consumer_lag_{name}": series for name, series in lag.items()}
+    source = (
+        "up",
+        "lag_bytes",
+        "lag_seconds",
+        "snapshot_rows",
+        "snapshot_estimated_rows",
+        "snapshot_tables_left",
+    )
+    metrics.sources.show(("shop",), "snapshot", *range(1, 7))
+    expected |= {f"rivven_source_{name}": {("shop",): value} for value, name in enumerate(source, 1)}
+    expected["rivven_source_state"] = {("shop", "snapshot"): 1}
     assert {name: values(metrics, name) for name in expected} == expected
     loop = {
         "rivven_loop_stall_seconds",

@@ -7,7 +7,7 @@ import { failure } from "./views.js";
 
 const MENU = {
   Cluster: { overview: "Overview", brokers: "Brokers", bridges: "Bridges", quotas: "Quotas" },
-  Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", transforms: "Transforms" },
+  Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", sources: "Sources", transforms: "Transforms" },
   Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective rights", denials: "Why denied?" },
   Security: { rules: "Rules on data", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys" },
   Tenancy: { tenants: "Tenants", namespaces: "Namespaces", usage: "Usage" },

@@ -1,0 +1,160 @@
+"""The routes by which runners report on their sources, and by which people see those reports.
+
+A report is a client's claim. It is bounded, and reaches neither the metadata nor the audit trail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+from msgspec import structs
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Filter, Reach
+from rivven.errors import RivvenError
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.telemetry.source_board import SourceFacts
+
+SOURCES_LEVEL: Final = 7
+"""From this level on, every node takes the reports that other nodes pass on."""
+
+REPORT_CHARACTERS_MAX: Final = 1_000
+_PASS_ON_S: Final = 1.5
+
+_Text = Annotated[str, Field(max_length=REPORT_CHARACTERS_MAX)]
+_Count = Annotated[int, Field(ge=0, lt=2**63)]
+_State = Literal[
+    "starting", "standby", "waiting", "snapshot", "streaming", "retrying", "stopped", "ended", "silent"
+]
+
+
+class SourceReport(Input):
+    """What a source is doing. A runner sends it every two seconds."""
+
+    runner: str = Field(pattern=r"^[A-Za-z0-9._-]{1,64}$")
+    state: _State
+    reason: _Text | None = None
+    waits_for: _Text | None = None
+    lag_bytes: _Count | None = None
+    lag_seconds: float | None = Field(default=None, ge=0, le=1e12)
+    snapshot_table: _Text | None = None
+    snapshot_rows: _Count | None = None
+    snapshot_estimated_rows: _Count | None = None
+    snapshot_tables_left: _Count | None = None
+
+
+class SourceInfo(BaseModel):
+    """A source as its runner has reported it. Figures that are unknown or out of date are null."""
+
+    name: str
+    state: _State
+    reason: str | None = Field(description="Why it is retrying, stopped, ended or silent.")
+    waits_for: str | None
+    lag_bytes: int | None = Field(description="Of the database's log, behind what the source has confirmed.")
+    lag_seconds: float | None
+    snapshot_table: str | None = Field(description="The table that a snapshot is reading.")
+    snapshot_rows: int | None
+    snapshot_estimated_rows: int | None
+    snapshot_tables_left: int | None
+    runner: str = Field(description="The runner's host and process id.")
+    reported_at_ms: int
+
+
+class SourceRoutes:
+    """A source's rights are those on its transactional id, which its runner needs anyway."""
+
+    def __init__(self, services: AdminServices) -> None:
+        self._services = services
+
+    async def listing(self, call: AdminRequest) -> Listing[SourceInfo]:
+        everything = call.access.probe_cluster(Operation.DESCRIBE)
+        found = self._reports(call)
+
+        def sees(name: str) -> bool:
+            return everything or call.access.sees(Operation.DESCRIBE, *_resource(call, name))
+
+        def shown(name: str) -> SourceInfo:
+            facts, age_s = found[name]
+            at_ms = call.now_ms - round(1000 * age_s)
+            return SourceInfo(name=name, reported_at_ms=at_ms, **structs.asdict(facts))
+
+        return page(filter(sees, found), str, shown, call.query)
+
+    async def report(self, call: AdminRequest) -> None:
+        from rivven.telemetry.source_board import SourceFacts
+
+        call.require(Operation.WRITE, *_resource(call, call.path["name"]))
+        if not re.fullmatch(r"[A-Za-z0-9_-]{1,50}", call.path["name"]):
+            raise Problem(422, "a source's name is 1 to 50 letters, digits, _ and -")
+        await self._tell_all_nodes(call, SourceFacts(**call.body.model_dump()))
+
+    async def forget(self, call: AdminRequest) -> None:
+        if not call.access.probe_cluster(Operation.ALTER):
+            call.require(Operation.WRITE, *_resource(call, call.path["name"]))
+        known = call.path["name"] in self._reports(call)
+        await self._tell_all_nodes(call, None)  # Another node may have it, although this one has restarted.
+        if not known:
+            raise not_found("no runner has reported this source")
+
+    def _reports(self, call: AdminRequest) -> dict[str, tuple[SourceFacts, float]]:
+        self._require_level()
+        return self._services.relays()[1].sources().of(*_realm(call))
+
+    def _require_level(self) -> None:
+        self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
+
+    async def _tell_all_nodes(self, call: AdminRequest, facts: SourceFacts | None) -> None:
+        """A node that misses a report gets the next one."""
+        from rivven.http.console.nodes import KeepSource
+        from rivven.telemetry.source_board import SourceKey
+
+        self._require_level()
+        nodes = self._services.relays()[1]
+        message = KeepSource(SourceKey(*_realm(call), call.path["name"]), facts)
+
+        async def tell(node: int) -> None:
+            with suppress(RivvenError, TimeoutError):
+                async with asyncio.timeout(_PASS_ON_S):
+                    await nodes.ask(node, message)
+
+        await asyncio.gather(*map(tell, self._services.metadata.image.nodes.alive | {nodes.node_id}))
+
+
+def _realm(call: AdminRequest) -> tuple[str, int]:
+    return (call.realm.name, call.realm.number) if call.realm else ("", 0)
+
+
+def _resource(call: AdminRequest, name: str) -> tuple[ResourceType, str]:
+    return ResourceType.TRANSACTIONAL_ID, call.stored(f"connect.{name}")
+
+
+def routes(services: AdminServices) -> list[Route]:
+    handlers, its_id = SourceRoutes(services), "on the transactional id connect.NAME"
+    row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
+    return [
+        row(
+            "GET", "/v1/sources", permission=Filter(f"describe on the cluster, or {its_id}"),
+            handler=handlers.listing, summary="Sources, with state, lag and the progress of a snapshot",
+            response=Listing[SourceInfo], query=PageQuery,
+        ),
+        row(
+            "DELETE", "/v1/sources/{name}", permission=Filter(f"alter on the cluster, or write {its_id}"),
+            handler=handlers.forget, summary="Forget the last report of a retired source", status=204,
+            audited="transform_change", target="source:{name}",
+        ),
+        row(
+            "POST", "/v1/sources/{name}/reports", permission=Filter(f"write {its_id}"),
+            handler=handlers.report, summary="For a runner: what a source is doing", status=204,
+            request=SourceReport, only_asks=True, facts=lambda _call: {},
+        ),
+    ]  # fmt: skip

@@ -1,0 +1,109 @@
+"""The last report of each source. Every node keeps all of them, in memory only."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+
+from rivven.telemetry.source_metrics import SourceMetrics
+
+if TYPE_CHECKING:
+    from rivven.telemetry.metrics import Metrics
+
+SILENT_S: Final = 15
+"""A runner reports every two seconds. After so long without a report, its source counts as silent."""
+
+SOURCES_MAX: Final = 1_000
+"""Sources of the root, and as many of all tenants together."""
+
+_WORKING: Final = ("snapshot", "streaming")
+_RANKS: Final = {"ended": 0, "silent": 0, "standby": 1, "waiting": 3, "snapshot": 3, "streaming": 3}
+"""Several runners may have one source, and the highest rank speaks for it. Other states have the rank 2."""
+
+
+class SourceKey(NamedTuple):
+    realm: str
+    number: int
+    """A namespace that is made anew has another number, and inherits no reports."""
+    name: str
+
+
+class SourceFacts(Struct, frozen=True):
+    """The fields of `http.admin.sources.SourceReport`."""
+
+    runner: str
+    state: str
+    reason: str | None = None
+    waits_for: str | None = None
+    lag_bytes: int | None = None
+    lag_seconds: float | None = None
+    snapshot_table: str | None = None
+    snapshot_rows: int | None = None
+    snapshot_estimated_rows: int | None = None
+    snapshot_tables_left: int | None = None
+
+
+class SourceBoard:
+    """Belongs to the event loop. `exists` says whether a realm with this name and number still exists."""
+
+    def __init__(self, monotonic: Callable[[], float], exists: Callable[[str, int], bool]) -> None:
+        self._monotonic, self._exists = monotonic, exists
+        self._reports: dict[SourceKey, tuple[SourceFacts, float]] = {}
+        """With the time of each, the oldest first."""
+
+    def keep(self, key: SourceKey, facts: SourceFacts | None) -> None:
+        """None forgets the source."""
+        if facts is not None and key in self._reports:
+            old, _ = self._current(key)
+            if old.runner != facts.runner and _RANKS.get(old.state, 2) > _RANKS.get(facts.state, 2):
+                return
+        known = self._reports.pop(key, None)
+        if facts is not None:
+            self._reports[key] = facts, self._monotonic()
+            if known is None:
+                self._make_room(of_tenants=bool(key.realm))
+
+    def of(self, realm: str, number: int) -> dict[str, tuple[SourceFacts, float]]:
+        """The sources of a realm by their names, each with the age of its report in seconds."""
+        return {key.name: self._current(key) for key in self._reports if key[:2] == (realm, number)}
+
+    async def show_in(self, metrics: Metrics) -> None:
+        metrics.sources.clear()
+        keys, of_tenants = self._living(), SourceMetrics(of_tenants=True)
+        metrics.tenant_sources = of_tenants if any(key.realm for key in keys) else None
+        for key in keys:
+            facts, _ = self._current(key)
+            (of_tenants if key.realm else metrics.sources).show(
+                (*key.realm.partition("/")[::2], key.name) if key.realm else (key.name,),
+                facts.state,
+                int(facts.state in _WORKING),
+                facts.lag_bytes,
+                facts.lag_seconds,
+                facts.snapshot_rows,
+                facts.snapshot_estimated_rows,
+                facts.snapshot_tables_left,
+            )
+
+    def _current(self, key: SourceKey) -> tuple[SourceFacts, float]:
+        facts, at = self._reports[key]
+        if (age_s := self._monotonic() - at) > SILENT_S and facts.state != "ended":
+            last = ": ".join(filter(None, (facts.state, facts.reason)))
+            facts = SourceFacts(facts.runner, "silent", f"its runner no longer reports; last state: {last}")
+        return facts, age_s
+
+    def _living(self) -> list[SourceKey]:
+        for key in [key for key in self._reports if key.realm and not self._exists(key.realm, key.number)]:
+            del self._reports[key]
+        return list(self._reports)
+
+    def _make_room(self, *, of_tenants: bool) -> None:
+        """The tenant with the most sources loses its oldest report, so that it cannot crowd out others."""
+        tenants = {
+            key: key.realm.partition("/")[0] for key in self._living() if bool(key.realm) == of_tenants
+        }
+        if len(tenants) > SOURCES_MAX:
+            ((largest, _),) = Counter(tenants.values()).most_common(1)
+            del self._reports[next(key for key, tenant in tenants.items() if tenant == largest)]

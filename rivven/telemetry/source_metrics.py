@@ -1,0 +1,40 @@
+"""The metrics of sources, made from what their runners report. `source_board` fills and bounds them."""
+
+from __future__ import annotations
+
+from rivven.telemetry.registry import Registry
+
+
+class SourceMetrics(Registry):
+    """The tenants have metrics of their own, because not every reader may see those."""
+
+    def __init__(self, *, of_tenants: bool = False) -> None:
+        super().__init__()
+        prefix = "rivven_tenant_source" if of_tenants else "rivven_source"
+        labels = ("tenant", "namespace", "source") if of_tenants else ("source",)
+        self._state = self._gauge(
+            f"{prefix}_state", "1 for the state that `rivven source list` shows.", (*labels, "state")
+        )
+        self._figures = [
+            self._gauge(f"{prefix}_{name}", doc, labels)
+            for name, doc in (
+                ("up", "1 while the source streams or takes a snapshot, and waits for nothing."),
+                ("lag_bytes", "Bytes of the database's log that the source has not confirmed."),
+                ("lag_seconds", "The age of the oldest part of the log that the source has not confirmed."),
+                ("snapshot_rows", "Rows that a running snapshot has read from its current table."),
+                ("snapshot_estimated_rows", "Rows of that table, by the database's statistics."),
+                ("snapshot_tables_left", "Tables that follow it in the same snapshot."),
+            )
+        ]
+
+    def show(self, labels: tuple[str, ...], state: str, *figures: float | None) -> None:
+        """The figures are in the order of their definitions. An unknown figure has no series."""
+        self._state.labelled(*labels, state).set(1)
+        for gauge, value in zip(self._figures, figures, strict=True):
+            if value is not None:
+                gauge.labelled(*labels).set(value)
+
+    def clear(self) -> None:
+        for family in self.families():
+            for labels, _ in family.children():
+                family.forget(*labels)

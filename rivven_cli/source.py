@@ -1,0 +1,48 @@
+"""`rivven source`: what the runners report of their sources."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from rivven_cli.output import done, output_option, show_rows
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import sources
+
+_COLUMNS = ("name", "state", "lag_bytes", "lag_seconds", "snapshot", "runner", "waits_for", "reason")
+
+
+@click.group()
+def source() -> None:
+    """Show the state and lag of the sources that `rivven connect` runs."""
+
+
+@source.command("list")
+@output_option
+@pass_session
+def list_sources(session: CliSession, output: str) -> None:
+    """List sources with their state, lag and snapshot, and what they wait for or why they have stopped."""
+    rows = sources.list_sources(session.admin)
+    if output == "table":
+        rows = [row | {"snapshot": _progress(row)} for row in rows]
+    show_rows(output, rows, _COLUMNS)
+
+
+@source.command("forget")
+@click.argument("name")
+@output_option
+@pass_session
+def forget(session: CliSession, name: str, output: str) -> None:
+    """Take the retired source NAME off the list and out of the metrics. Its slot and topics stay."""
+    sources.forget_source(session.admin, name)
+    done(output, f"forgot the source {name}", {"name": name})
+
+
+def _progress(row: Mapping[str, Any]) -> str | None:
+    if row["snapshot_table"] is None:
+        return None
+    estimate, left = row["snapshot_estimated_rows"], row["snapshot_tables_left"]
+    rows = f"{row['snapshot_rows']}{f' of about {estimate}' if estimate else ''} rows"
+    return f"{row['snapshot_table']}: {rows}" + (f", then {left} more" if left else "")

@@ -1,0 +1,73 @@
+"""Tells the runner what a source is doing, and how far its slot is behind the end of the database's log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from threading import Event, Thread
+from typing import Any, Final
+
+import psycopg2
+
+from rivven_connect.postgres.database import Database, lsn_of
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.status import SourceStatus
+
+_TELL_S, _MEASURE_S = 0.5, 2.0
+_LAST_MEASUREMENT_S: Final = 3.0
+
+Say = Callable[[dict[str, Any]], None]
+
+
+@contextmanager
+def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceStatus]:
+    """The lag has its own thread and connection, so that it is measured while the source is stuck."""
+    status, ended = SourceStatus(), Event()
+    measuring = Thread(target=_measure, args=(name, settings, status, ended, say), daemon=True)
+    Thread(target=_tell, args=(status, ended, say), daemon=True).start()
+    measuring.start()
+    try:
+        yield status
+    finally:
+        ended.set()
+        if status.state == "stopped":  # A source that stops at each start keeps the log, and must show that.
+            measuring.join(_LAST_MEASUREMENT_S)
+
+
+def _tell(status: SourceStatus, ended: Event, say: Say) -> None:
+    while not ended.wait(_TELL_S):
+        state, waits_for = status.state, status.waits_for
+        told: dict[str, Any] = {"reason": status.reason, "waits_for": waits_for}
+        told["state"] = "waiting" if waits_for and state != "standby" else state
+        if (snapshot := status.snapshot) is not None:
+            told |= {"snapshot_table": snapshot.table, "snapshot_rows": snapshot.rows}
+            told |= {"snapshot_estimated_rows": snapshot.estimated_rows}
+            told |= {"snapshot_tables_left": snapshot.tables_left}
+        say({"status": told})
+
+
+def _measure(name: str, settings: PostgresSettings, status: SourceStatus, ended: Event, say: Say) -> None:
+    database, last = None, False
+    while not last:
+        last = ended.wait(_MEASURE_S)
+        keep = status.lsn > 0 and status.state != "standby"
+        try:
+            if keep:
+                database = database or Database(settings)
+                if (found := _positions(database, settings.slot_of(name), status)) is not None:
+                    say({"positions": found})
+        except (psycopg2.Error, SourceStopped):
+            keep = False  # The source itself says what is wrong with the database.
+        # A source that tries again may lack just this one connection.
+        if database is not None and (last or not keep or status.state == "retrying"):
+            database.close()
+            database = None
+
+
+def _positions(database: Database, slot: str, status: SourceStatus) -> tuple[int, int, float] | None:
+    """The end of the log, what the slot has confirmed, and the age of the transaction that is being sent."""
+    end, now_s = database.log_end(), float(database.ask("select extract(epoch from now())")[0][0])
+    if not (confirmed := (database.slot(slot) or {}).get("confirmed_flush_lsn")):
+        return None
+    since_us = status.behind_since_us
+    return end, lsn_of(confirmed), 0 if since_us is None else now_s - since_us / 1e6

@@ -1,0 +1,97 @@
+"""Reports a source's state to the broker. It runs in the runner, so it outlasts the source's process."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import threading
+from time import monotonic
+from typing import Final
+
+from rivven.telemetry.logs import get_logger
+from rivven_client.administration import Admin
+from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_client.profile import Profile
+from rivven_connect.children import Message
+
+REPORT_S: Final = 2.0
+HUNG_S: Final = 15.0
+"""A process that has said nothing for so long counts as silent."""
+LAG_VALID_S: Final = 60.0
+"""Longer than the pause between two starts of a stopped source, each of which measures once."""
+
+_REFUSED_S, _NOT_ALLOWED_S = 10.0, 120.0
+"""The pauses after a refusal. A denial or a failed login is an audit event, so it is repeated seldom."""
+_ENDS_MAX: Final = 1_000
+
+_log = get_logger("rivven.connect")
+
+
+class SourceView:
+    """What the runner knows of a source. One thread tells it, and another asks for `report`."""
+
+    def __init__(self) -> None:
+        self._status: Message = {"state": "starting"}
+        self._heard: float | None = None
+        self._lag: tuple[float, Message] = (0, {})
+        self._ends: list[tuple[int, float]] = []
+        """Ends of the log that the slot has not reached, with the time at which each was first seen."""
+
+    def started(self, now: float) -> None:
+        self._heard = now
+
+    def stopped(self, reason: str) -> None:
+        self._status, self._heard = {"state": "stopped", "reason": reason}, None
+
+    def hear(self, message: Message, now: float) -> None:
+        self._heard = now
+        # A source that is tried again stays stopped, with its reason, until it gets further.
+        status = message.get("status")
+        if status and (self._status["state"], status["state"]) != ("stopped", "starting"):
+            self._status = status
+        if positions := message.get("positions"):
+            end, confirmed, sending_s = positions
+            ends = [each for each in (*self._ends, (end, now)) if confirmed < each[0] <= end]
+            self._ends = ends[::2] if len(ends) > _ENDS_MAX else ends
+            seconds = max(now - ends[0][1], sending_s) if ends else 0
+            self._lag = now, {"lag_bytes": max(0, end - confirmed), "lag_seconds": round(seconds, 1)}
+
+    def report(self, now: float) -> Message:
+        heard, (measured, lag) = self._heard, self._lag
+        if heard is not None and now - heard > HUNG_S:
+            return {"state": "silent", "reason": "its process does not answer"}
+        return self._status | (lag if now - measured < LAG_VALID_S else {})
+
+
+class SourceReporter(threading.Thread):
+    """No failure to report affects the source."""
+
+    def __init__(self, name: str, profile: Profile, view: SourceView, stop: threading.Event) -> None:
+        super().__init__(name=name)
+        self._admin, self._view, self._ending = Admin(given=profile, timeout_s=3), view, stop
+        self._runner = f"{re.sub(r'[^A-Za-z0-9.-]', '_', socket.gethostname())[:50]}-{os.getpid()}"
+        self._failure: FailureKind | None = None
+
+    def run(self) -> None:
+        pause_s = REPORT_S / 2
+        while not self._ending.wait(pause_s):
+            pause_s = self._send(self._view.report(monotonic()))
+        if self._failure is None:
+            self._send({"state": "ended", "reason": "its runner was stopped"})
+
+    def _send(self, report: Message) -> float:
+        """Returns the pause before the next report."""
+        try:
+            self._admin.report_source(self.name, report | {"runner": self._runner})
+        except ClientFailed as failure:
+            if failure.kind is not self._failure:
+                old = failure.kind is FailureKind.NOT_FOUND
+                reason = "the broker is of an older version" if old else failure.reason
+                _log.warning(f"`rivven source list` and the metrics lack the source {self.name}: {reason}")
+            self._failure = failure.kind
+            if isinstance(failure, NotAllowed):
+                return _NOT_ALLOWED_S
+            return _REFUSED_S if isinstance(failure, Refused) else REPORT_S
+        self._failure = None
+        return REPORT_S

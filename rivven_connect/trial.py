@@ -1,0 +1,89 @@
+"""`rivven connect --check`: tries what a runner needs, and changes neither a database nor the broker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec import DecodeError, json
+
+from rivven_client.administration import Admin
+from rivven_client.failures import ClientFailed
+from rivven_client.profile import ProfileError
+from rivven_connect.config import ConnectConfig, SourceEntry, TransformTrust, section
+from rivven_keys.files import KeyFileRefused, check_directory_of
+from rivven_keys.wasm_signatures import SignatureRefused, follow, public_key
+
+
+class TrialLine(NamedTuple):
+    part: str
+    result: str
+    """ok, warning or failed."""
+    text: str
+
+
+def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[TrialLine]:
+    """The databases are tried even without a profile, or if the broker cannot be reached."""
+    broker = None
+    try:
+        if isinstance(admin, ProfileError):
+            raise admin
+        yield TrialLine("broker", "ok", f"logged in to the cluster {admin.cluster().cluster_id}")
+        broker = admin
+    except (ClientFailed, ProfileError) as failure:
+        yield TrialLine("broker", "failed", str(failure))
+    for name, written in config.sources.items():
+        from rivven_connect.postgres.trial import try_source
+
+        for result in try_source(name, section(written, SourceEntry), broker):
+            yield TrialLine(f"source {name}", *result)
+    if config.transforms is not None:
+        for result in _try_transforms(config.transforms, broker):
+            yield TrialLine("transforms", *result)
+
+
+def _try_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tuple[str, str]]:
+    state = Path(trust.state_dir).absolute()
+    existing = next(each for each in (state, *state.parents) if os.path.exists(each))
+    try:
+        if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
+            yield "failed", f"state_dir: {existing} is no directory that this user may write to"
+        elif existing == state:
+            check_directory_of(str(state / "runner"))
+    except KeyFileRefused as error:
+        yield "failed", f"state_dir: {error}"
+    try:
+        pinned = public_key(Path(trust.cluster_key).read_bytes())
+    except (OSError, SignatureRefused) as error:
+        yield "failed", f"cluster_key: {error}; write it with `rivven wasm key`"
+        return
+    if admin is None:
+        return
+    try:
+        if not admin.explain("", "CLUSTER_ACTION", "cluster")["allowed"]:
+            yield "failed", "the runner's user lacks CLUSTER_ACTION on the cluster"
+        key = admin.wasm_key()
+    except ClientFailed as failure:
+        yield "failed", failure.reason
+        return
+    profile = admin.connection.profile
+    if key.cluster_id != trust.cluster_id:
+        yield "failed", f"cluster_id is not that of this cluster, which is {key.cluster_id}"
+    elif public_key(key.pem) not in follow([pinned], [*_learnt_successions(state), *key.successions]):
+        yield "failed", "cluster_key is neither this cluster's key nor one that has handed over to it"
+    elif key.realm != (profile.realm or profile.login[1] if trust.namespace is None else trust.namespace):
+        yield "failed", f"set `namespace` to where the login acts, which is {key.realm or 'the root'}"
+    else:
+        yield "ok", "the pins are those of this cluster"
+
+
+def _learnt_successions(state: Path) -> list[str]:
+    """The cluster may have forgotten successions that a runner has stored."""
+    found = []
+    for file in sorted(state.glob("runner-*.json")):
+        with suppress(OSError, DecodeError):
+            found += json.decode(file.read_bytes()).get("successions", [])
+    return found

@@ -1,0 +1,70 @@
+import asyncio
+
+from rivven.telemetry import source_board
+from rivven.telemetry.metrics import Metrics
+from rivven.telemetry.source_board import SILENT_S, SourceBoard, SourceFacts, SourceKey
+
+SHOP = SourceKey("", 0, "shop")
+
+
+class Board(SourceBoard):
+    def __init__(self):
+        self.now, self.gone = 0, set()
+        super().__init__(lambda: self.now, lambda realm, _number: realm not in self.gone)
+
+    def shop(self):
+        return self.of("", 0)["shop"][0]
+
+
+def series(board, metrics):
+    asyncio.run(board.show_in(metrics))
+    parts = filter(None, (metrics.sources, metrics.tenant_sources))
+    families = [family for part in parts for family in part.families()]
+    return {(each.name, *labels): gauge.value for each in families for labels, gauge in each.children()}
+
+
+def test_a_source_without_reports_is_silent_and_loses_its_figures():
+    board, metrics = Board(), Metrics()
+    board.keep(SHOP, SourceFacts("a", "streaming", lag_bytes=7))
+    assert series(board, metrics) == {
+        ("rivven_source_state", "shop", "streaming"): 1,
+        ("rivven_source_up", "shop"): 1,
+        ("rivven_source_lag_bytes", "shop"): 7,
+    }
+    board.now += SILENT_S + 1
+    assert series(board, metrics) == {
+        ("rivven_source_state", "shop", "silent"): 1,
+        ("rivven_source_up", "shop"): 0,
+    }
+    board.keep(SHOP, None)
+    assert not series(board, metrics)
+
+
+def test_the_runner_that_works_speaks_for_a_source_until_it_is_silent():
+    board = Board()
+    board.keep(SHOP, SourceFacts("a", "streaming"))
+    for state in ("standby", "stopped", "ended"):
+        board.keep(SHOP, SourceFacts("b", state))
+        assert board.shop().runner == "a"
+    board.now += SILENT_S + 1
+    board.keep(SHOP, SourceFacts("b", "standby"))
+    assert board.shop().state == "standby"
+    board.keep(SHOP, SourceFacts("b", "ended"))
+    board.now += SILENT_S + 1
+    assert board.shop().state == "ended"
+
+
+def test_a_tenant_crowds_out_only_itself_and_its_reports_go_with_it(monkeypatch):
+    monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
+    board, facts = Board(), SourceFacts("a", "streaming")
+    board.keep(SHOP, facts)
+    board.keep(SourceKey("zeta/default", 1, "shop"), facts)
+    for name in "abcde":
+        board.keep(SourceKey("acme/prod", 2, name), facts)
+    assert list(board.of("acme/prod", 2)) == ["d", "e"]
+    assert not board.of("acme/prod", 3)
+    board.gone.add("acme/prod")
+    assert [key for key in series(board, Metrics()) if key[0].endswith("_up")] == [
+        ("rivven_source_up", "shop"),
+        ("rivven_tenant_source_up", "zeta", "default", "shop"),
+    ]
