@@ -275,6 +275,7 @@ def test_a_new_version_passes_over_an_output_that_the_broker_refuses_from_both(p
     assert pipe.listed()["version"] == 2
 
 
+@nightly
 def test_good_records_pass_one_by_one_and_in_a_backlog(pipe):
     pipe.producer = Producer(pipe.connection.librdkafka(linger_ms=0))
     pipe.send(*[b"good"] * 12)
