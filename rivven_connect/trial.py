@@ -41,8 +41,8 @@ def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[T
         for result in try_source(name, section(written, SourceEntry), broker):
             yield TrialLine(f"source {name}", *result)
     if config.transforms is not None:
-        for result in _try_transforms(config.transforms, broker):
-            yield TrialLine("transforms", *result)
+        for outcome, text in _try_transforms(config.transforms, broker):
+            yield TrialLine("transforms", outcome, text)
 
 
 def _try_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tuple[str, str]]:
