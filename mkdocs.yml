@@ -155,3 +155,4 @@ nav:
           - adr/0028-connect.md
           - adr/0029-bridges.md
           - adr/0030-remote-storage.md
+          - adr/0031-kept-topics.md

@@ -54,6 +54,8 @@ limits:
 broker:
   # Topics are created on purpose, not by a typing mistake of a producer.
   auto.create.topics.enable: false
+  # For a day, `rivven topic restore NAME` undoes a deletion.
+  delete.topic.grace.ms: 86400000
   num.partitions: 3
   log.retention.hours: 168
   # 1 means: acknowledged is on stable storage. A larger number is faster and can lose acknowledged records when the

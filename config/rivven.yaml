@@ -491,6 +491,8 @@ broker:
   # delegation.token.max.lifetime.ms: 604800000
   # Whether topics can be deleted.
   # delete.topic.enable: true
+  # How long a deleted topic can be restored; 0 deletes it at once. Accepts: 0 to 31536000000.
+  # delete.topic.grace.ms: 0
   # The largest answer to one Fetch. Accepts: at least 1024.
   # fetch.max.bytes: 57671680
   # The assignors that members of the new protocol may ask for. The first is the default. Accepts: any

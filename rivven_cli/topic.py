@@ -1,4 +1,4 @@
-"""`rivven topic`: create, list, describe, alter, delete, trim, add-partitions, export and import."""
+"""`rivven topic`: create, list, describe, alter, delete, restore, purge, trim, add-partitions and sharing."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import time
 from contextlib import suppress
 from copy import copy
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -34,11 +35,14 @@ _OF_ONE_TOPIC = (FailureKind.EXISTS, FailureKind.INVALID, FailureKind.DENIED)
 _to_option = click.option(
     "--to", required=True, metavar="TENANT/NAMESPACE", help="The namespace that reads it."
 )
+_id_option = click.option(
+    "--id", "topic_id", metavar="ID", help="One of several deleted topics of this name; see list --deleted."
+)
 
 
 @click.group()
 def topic() -> None:
-    """Create, list, describe, alter, delete and share topics."""
+    """Create, list, describe, alter, delete, restore and share topics."""
 
 
 @topic.command("create")
@@ -111,14 +115,28 @@ def create(
 
 @topic.command("list")
 @click.option("--internal", is_flag=True, help="Also topics whose name starts with __.")
+@click.option("--deleted", is_flag=True, help="The deleted topics that can be restored, and no others.")
 @output_option
 @pass_session
-def list_(session: CliSession, internal: bool, output: str) -> None:
+def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> None:
     """List topics."""
+    if deleted:
+        _list_deleted(session, output)
+        return
     from rivven_client.topics import list_topics
 
     found = list_topics(session.connection, internal=internal)
     show_rows(output, [asdict(topic) for topic in found], ("name", "partitions", "replicas"))
+
+
+def _list_deleted(session: CliSession, output: str) -> None:
+    from rivven_client.deleted_topics import deleted_topics
+
+    rows = deleted_topics(session.admin)
+    for row in rows:
+        for name in ("deleted", "until"):
+            row[name] = f"{datetime.fromtimestamp(row[f'{name}_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    show_rows(output, rows, ("topic", "id", "partitions", "deleted", "until"))
 
 
 @topic.command("describe")
@@ -249,6 +267,34 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     for name in names:
         delete_topic(session.connection, name)
     done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
+
+
+@topic.command("restore")
+@click.argument("name")
+@click.option("--as", "new_name", metavar="NEW", help="Its new name; the old one if not given.")
+@_id_option
+@output_option
+@pass_session
+def restore(session: CliSession, name: str, new_name: str | None, topic_id: str | None, output: str) -> None:
+    """Bring back a deleted topic during its grace period, with its records, settings and group offsets."""
+    from rivven_client.deleted_topics import restore_topic
+
+    restored = restore_topic(session.admin, name, new_name, topic_id)
+    done(output, f"restored {name}" + (f" as {new_name}" if new_name else ""), restored)
+
+
+@topic.command("purge")
+@click.argument("name")
+@_id_option
+@yes_option
+@output_option
+@pass_session
+def purge(session: CliSession, name: str, topic_id: str | None, yes: bool, output: str) -> None:
+    """End the grace period of the deleted topics of this name. A topic that has the name now stays."""
+    from rivven_client.deleted_topics import purge_topic
+
+    confirm(f"Purge the deleted topic {name}? It cannot be restored afterwards.", yes)
+    done(output, f"purged {name}", {"topic": name, "ids": purge_topic(session.admin, name, topic_id)})
 
 
 def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:

@@ -8,6 +8,7 @@ from rivven.api.cluster_ids import shown_cluster_id
 from rivven.api.context import RequestContext
 from rivven.api.rules import Filter, Require
 from rivven.api.topology import Topology
+from rivven.cluster.metadata.topic_names import is_kept
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
@@ -144,7 +145,7 @@ class ClusterHandlers:
             return ErrorCode.LOG_DIR_NOT_FOUND
         if not self._disk.online:
             return ErrorCode.KAFKA_STORAGE_ERROR
-        if self._replicas.partition(topic, index) is None:
+        if is_kept(topic) or self._replicas.partition(topic, index) is None:
             return ErrorCode.REPLICA_NOT_AVAILABLE  # kafka-reassign-partitions retries until the copy exists.
         return ErrorCode.NONE
 
@@ -165,14 +166,15 @@ class ClusterHandlers:
         wanted: dict[str, dict[int, Partition]] = {}
         if request.topics is None:
             for partition in self._copies(context) if in_namespace else list(self._replicas):
-                wanted.setdefault(partition.topic_name, {})[partition.index] = partition
+                if not partition.kept:
+                    wanted.setdefault(partition.topic_name, {})[partition.index] = partition
                 if turn.over():
                     await turn.next()
         else:
             for asked in request.topics:
                 for index in asked.partitions:
                     found = self._replicas.partition(asked.topic, index)
-                    if found is not None:
+                    if found is not None and not found.kept:
                         wanted.setdefault(asked.topic, {})[index] = found
                     if turn.over():
                         await turn.next()
@@ -197,6 +199,6 @@ class ClusterHandlers:
         return response
 
     def _copies(self, context: RequestContext) -> list[Partition]:
-        """This node's copies of the topics that the caller's namespace owns."""
-        own = filter(context.names.owns, context.names.topics())
+        """This node's copies of the topics that the caller's namespace owns or keeps."""
+        own = [*filter(context.names.owns, context.names.topics()), *context.names.kept_topics()]
         return [partition for name in own for partition in self._replicas.partitions_of(name)]

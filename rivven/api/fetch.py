@@ -30,6 +30,7 @@ from rivven.errors import (
     ErrorCode,
     NotLeaderOrFollower,
     OffsetOutOfRange,
+    PartitionDeleted,
     RivvenError,
     UnknownTopicOrPartition,
 )
@@ -118,7 +119,10 @@ class _Wanted:
     @property
     def must_answer(self) -> bool:
         """The partition failed, moved or lost the offset meanwhile: there is nothing to wait for."""
-        return not self.partition.online or self.offset < self.partition.log_start_offset or self.moved
+        partition = self.partition
+        return (
+            not partition.online or partition.kept or self.offset < partition.log_start_offset or self.moved
+        )
 
     @property
     def idle(self) -> bool:
@@ -464,6 +468,8 @@ class FetchHandler:
         try:
             if want.role is not None and want.moved:
                 raise NotLeaderOrFollower
+            if partition.kept:
+                raise PartitionDeleted
             partition.check_online()
             if want.offset < partition.high_watermark:
                 topic, lease = self._handles.get(context, partition.topic_name), context.lease
@@ -537,7 +543,7 @@ async def _still_allowed(context: RequestContext, wanted: list[_Wanted]) -> list
     """Authorise a parked fetch again, because its permission may have been revoked. A revocation does not
     wake the fetch; it is enough that no records are sent."""
     denied, turn = set(), this_turn()
-    for topic in {want.partition.topic_name for want in wanted}:
+    for topic in {want.partition.topic_name for want in wanted if not want.partition.kept}:
         if context.names.revoked(Operation.READ, ResourceType.TOPIC, topic):
             denied.add(topic)
         if turn.over():

@@ -44,6 +44,7 @@ def _state(partition: Partition) -> tuple[object, ...]:
         partition.log_start_offset,
         partition.leader_epoch,
         partition.leads,
+        partition.topic_name,
         partition.deleted or log.deleted or log.truncating or log.offline_reason,
     )
 

@@ -88,6 +88,10 @@ class Names:
         imported = {name: image.topics[name] for name in translation.aliases if name in image.topics}
         return {**image.of(Topics).in_namespace(translation.prefix), **imported}
 
+    def kept_topics(self) -> list[str]:
+        """The stored names of the deleted topics that the caller's namespace keeps."""
+        return list(self._image().of(Topics).kept_in(self.prefix))
+
     @property
     def topics_version(self) -> object:
         """Differs whenever `topics` may, or the exports behind the caller's imports."""
@@ -155,7 +159,8 @@ class Names:
 
     def by_id(self, topic_id: UUID) -> Topic | None:
         """The topic with this id. No right is asked for, so the caller must not learn its name yet."""
-        return (self._pinned or self._image()).topics_by_id.get(topic_id)
+        topic = (self._pinned or self._image()).topics_by_id.get(topic_id)
+        return None if topic is None or topic.kept else topic
 
     def resolve(self, rule: Each, key: str | UUID) -> str | ErrorCode:
         """The name of a topic that a session holds by name or by id, if the caller has the right."""

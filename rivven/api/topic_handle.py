@@ -28,6 +28,7 @@ from rivven.errors import (
     InvalidRecord,
     NotLeaderOrFollower,
     OffsetOutOfRange,
+    PartitionDeleted,
     RivvenError,
     StorageFailed,
     TopicIsMirror,
@@ -124,6 +125,8 @@ class TopicHandles:
 
         Whoever has waited since `read` asks this last, if `commits` has risen or the request has `masks`.
         """
+        if partition.kept:
+            raise PartitionDeleted
         given = (context.masks or {}).get(partition, ())
         due = self.get(context, partition.topic_name).masks(context)
         if due != given and not set(map(id, due)) <= set(map(id, given)):
@@ -256,6 +259,8 @@ class TopicHandle:
     def append(self, partition: Partition, records: memoryview, header: BatchHeader, now_ms: int) -> Appended:
         """Append a checked batch now. Raises the error for its producer."""
         shared, meter = self._shared, self._meter
+        if partition.kept:  # Its topic was deleted while the batch waited.
+            raise PartitionDeleted
         try:
             if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
                 raise meter.refused(meter.full)
@@ -316,6 +321,8 @@ class TopicHandle:
         reaches `records_max` may be left out. With `spans`, a `FileSpan` may stand in for a buffer.
         A request gets no records while they are on their way from the bucket; the broker itself waits.
         """
+        if partition.kept:  # No rule covers it under its present name.
+            raise PartitionDeleted
         if self._foreign and self.export is None:  # It was withdrawn while the request waited.
             raise RivvenError("the topic is not exported", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         rules, room = self.rules, bytes_max

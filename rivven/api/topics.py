@@ -305,8 +305,10 @@ class TopicHandlers:
             else:
                 seen.add(found.topic_id)
                 topics.append(found)
+        grace_ms = self._metadata.static_broker_values["delete.topic.grace.ms"]
+        assert isinstance(grace_ms, int)
         async for some in turn.slices(await self._unread(context, topics, response), CHANGES_AT_ONCE):
-            commands = [DeleteTopic(each.topic_id, despite=_overcome(each)) for each in some]
+            commands = [DeleteTopic(each.topic_id, _overcome(each), grace_ms) for each in some]
             replies = await self._metadata.submit_all(commands)
             await turn.after_command()
             for topic, reply in zip(some, replies, strict=True):

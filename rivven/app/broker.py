@@ -26,6 +26,7 @@ from rivven.app.upkeep import start_checking, start_compaction, start_retention,
 from rivven.cluster.links import Call
 from rivven.cluster.metadata.bridges import Bridges
 from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import StartFailed, address_failure
@@ -103,6 +104,7 @@ class Broker:
         self._measure_tenants()
         s.metadata.on_commit(lambda _events: self._measure_tenants())
         self._await_bridges()
+        self._await_kept_topics()
         self._administration.open(lambda: self._tenant_care)
         start_compaction(s)
         start_checking(s)
@@ -147,6 +149,23 @@ class Broker:
         s.metadata.on_commit(committed)
         if s.links is not None:
             s.links.serve(Call.BRIDGES, lambda peer, request: bridges().nodes.answer(peer, request))
+
+    def _await_kept_topics(self) -> None:
+        """Another node may have a grace period, or this one may have had it before."""
+        s = self.services
+
+        @cache
+        def start() -> None:
+            from rivven.app.kept_topics import GracePeriods
+
+            s.tasks.spawn(GracePeriods(s).run(), "purge kept topics")
+
+        def committed(_events: object = ()) -> None:
+            if s.config.broker["delete.topic.grace.ms"] or s.metadata.image.of(Topics).kept:
+                start()
+
+        committed()
+        s.metadata.on_commit(committed)
 
     def _measure_tenants(self) -> None:
         s = self.services

@@ -380,7 +380,7 @@ class Cluster:
             node = self._config.node.id
             self._synced = all(
                 node in row.synced or node in row.adding or row.leader < 0
-                for topic in self._log.committed.image.topics.values()
+                for topic in self._log.committed.image.topics_by_id.values()
                 for row in topic.rows
                 if node in row.replicas
             )
@@ -440,6 +440,6 @@ def _watch(membership: NodeMembership, metadata: MetadataService, metrics: Metri
         nodes_alive=lambda: len(metadata.image.nodes.alive),
         applied_index=lambda: metadata.index,
         partitions_without_leader=lambda: sum(
-            1 for topic in metadata.image.topics.values() for row in topic.rows if row.leader < 0
+            1 for topic in metadata.image.topics_by_id.values() for row in topic.rows if row.leader < 0
         ),
     )

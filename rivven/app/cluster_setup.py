@@ -84,7 +84,7 @@ async def found(
     )
     image.apply(ClusterChanged(LEVELS[1], counter))
     image.apply(NodeChanged(node))
-    for topic in list(image.topics.values()):
+    for topic in list(image.topics_by_id.values()):
         epochs = {
             partition.index: partition.log.leader_epoch for partition in replicas.partitions_of(topic.name)
         }
@@ -201,7 +201,7 @@ async def _run_alone(
     image = runner.committed.image
     elsewhere = [
         f"{topic.name}-{number}"
-        for topic in image.topics.values()
+        for topic in image.topics_by_id.values()
         for number, row in enumerate(topic.rows)
         if node_id not in row.synced
     ]

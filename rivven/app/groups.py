@@ -9,8 +9,8 @@ from rivven.app.services import Services, Stage
 from rivven.clock import Clock
 from rivven.cluster.links import Call
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
+from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicRenamed
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
@@ -91,9 +91,17 @@ def _forget_offsets_of_deleted_topics(
     names = {topic_id: topic.name for topic_id, topic in metadata.image.topics_by_id.items()}
 
     def committed(events: tuple[Any, ...]) -> None:
+        image = metadata.image
         gone = [event.topic_id for event in events if isinstance(event, TopicDeleted)]
-        deleted = frozenset(names.pop(topic_id) for topic_id in gone if topic_id in names)
-        names.update((event.topic_id, event.name) for event in events if isinstance(event, TopicCreated))
+        lost = {names.pop(topic_id) for topic_id in gone if topic_id in names}
+        # A purge may come before the offsets have left the topic's old name.
+        lost |= {name.partition("~")[0] for name in lost if is_kept(name)} - image.topics.keys()
+        # Under a name that several topics have had, the move tells their offsets apart.
+        deleted = frozenset(name for name in lost if name not in image.former_names)
+        named = (event for event in events if isinstance(event, TopicCreated | TopicRenamed))
+        names.update((event.topic_id, event.name) for event in named)
+        if lost != deleted or any(isinstance(event, TopicRenamed) for event in events):
+            groups.topics_renamed()
         if deleted:
             tasks.spawn(groups.topics_deleted(deleted), "forget offsets of deleted topics")
 

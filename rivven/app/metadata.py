@@ -77,7 +77,11 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
     defaults = metadata.topic_defaults
 
     def committed(events: tuple[object, ...]) -> None:
-        topic_ids.update(event.topic_id for event in events if isinstance(event, TopicEvent))
+        replicas.observe(metadata.image)
+        for event in events:
+            if isinstance(event, TopicEvent):
+                topic_ids.add(event.topic_id)
+                replicas.follow_name(event.topic_id)
         changed.set()
 
     async def follow() -> None:

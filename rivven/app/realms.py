@@ -33,6 +33,7 @@ from rivven.cluster.metadata.topics import (
     Placed,
     TopicConfigsChanged,
     TopicCreated,
+    TopicRenamed,
 )
 from rivven.cluster.metadata.users import DynamicUsers, UserSettingsFamily
 from rivven.config.audit import AUDIT_TOPIC
@@ -285,7 +286,7 @@ class RealmBuilder:
                 return event.realm
             case Tenant() | Namespace():
                 return event.name
-            case TopicCreated():
+            case TopicCreated() | TopicRenamed():
                 return realm_of(event.name)
             case Placed() | PartitionsAdded() | TopicConfigsChanged():
                 topic = self._s.metadata.image.topics_by_id.get(event.topic_id)

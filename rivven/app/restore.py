@@ -184,9 +184,10 @@ async def _checked(
             raise StartFailed(
                 why, "restore in a permitted region, and name it in cluster.region", ExitCode.CONFIG
             )
-    if unknown := sorted(set(without) - image.topics.keys()):
+    ids = {topic.name: topic.topic_id for topic in image.topics_by_id.values()}
+    if unknown := sorted(set(without) - ids.keys()):
         raise StartFailed(f"the backup has no topic {unknown[0]}", "check --without", ExitCode.CONFIG)
-    left_out = backup.shredded() | {image.topics[name].topic_id for name in without}
+    left_out = backup.shredded() | {ids[name] for name in without}
     defaults = BrokerValues(config.node.id, config.broker).topic_defaults(image.broker_configs)
     restoration = Restoration(store, backup, defaults, left_out)
     await restoration.survey()
@@ -208,7 +209,7 @@ def _facts(config: Config, restoration: Restoration, backup: OpenedBackup, gener
         "cluster_id": image.cluster_id,
         "generation": generation,
         "complete_ms": backup.contents.complete_ms or None,
-        "topics": len(restored),
+        "topics": len(restored & image.topics.keys()),
         "left_out": sorted(image.topics.keys() - restored),
         "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
         "other_nodes": [node for node in others if node != config.node.id],

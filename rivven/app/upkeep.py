@@ -53,7 +53,7 @@ def start_compaction(s: Services) -> None:
         on a full disk, because new segments would use up the reserve for deletions."""
         if s.storage.is_full():
             return []
-        logs = (partition.log for partition in s.replicas)
+        logs = (partition.log for partition in s.replicas if not partition.kept)
         return (log for log in logs if not (log.config.min_compaction_lag_ms and examiner.waits(log)))
 
     compactor = Compactor(

@@ -67,8 +67,9 @@ class StoredBytes:
                     meter.set("storage", size)
 
     async def _size_of(self, namespace: Namespace) -> int:
-        size, topics = 0, self._metadata.image.of(Topics).in_namespace(namespace.prefix)
-        async for topic in pausing(list(topics.values())):
+        size, topics = 0, self._metadata.image.of(Topics)
+        own = [*topics.in_namespace(namespace.prefix).values(), *topics.kept_in(namespace.prefix).values()]
+        async for topic in pausing(own):
             for partition in () if topic.internal else self._replicas.partitions_of(topic.name):
                 if partition.leads and partition not in self._taken_over:
                     size += partition.stored_bytes

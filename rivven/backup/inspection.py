@@ -128,7 +128,7 @@ class RemoteInspection:
                 members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
                 await check.backup(image.of(Identifiers).generation, members, await self._secret())
         place = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
-        topics = image.topics.values() if name is None else [image.topics[name]]
+        topics = image.topics_by_id.values() if name is None else [image.topics[name]]
         left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= place.topic_id))
 
         def go_on() -> bool:

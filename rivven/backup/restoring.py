@@ -23,6 +23,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topics import Topic
 from rivven.config.topic_settings import TopicConfig
+from rivven.groups.renaming import owner_of
 from rivven.keys.topic_ring import TopicKey
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Bucket, Conflict
@@ -65,7 +66,7 @@ class Restoration:
         self.backup = backup
         self._defaults = defaults
         self.image = backup.image
-        self.topics = [topic for topic in self.image.topics.values() if topic.topic_id not in left_out]
+        self.topics = [topic for topic in self.image.topics_by_id.values() if topic.topic_id not in left_out]
         self.left_out = left_out
         self.check = BucketCheck(store.bucket, backup.contents)
         self.keys: dict[UUID, list[TopicKey]] = {}
@@ -157,7 +158,10 @@ class Restoration:
 
     def end_of(self, topic: str | UUID, index: int) -> int | None:
         """Implements `logs.Ends`."""
-        found = self.image.topics.get(topic) if isinstance(topic, str) else self.image.topics_by_id.get(topic)
+        if isinstance(topic, str):
+            found = owner_of(self.image, topic, None)
+        else:
+            found = self.image.topics_by_id.get(topic)
         if found is None or found.topic_id in self.left_out or index >= found.partitions:
             return None
         archive = self.archive_of(found.topic_id, index)

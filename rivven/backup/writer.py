@@ -304,7 +304,7 @@ class BackupWriter:
 
     async def _beat(self, stopped: bool) -> None:
         image = self._metadata.image
-        rows = (row for topic in image.topics.values() for row in topic.rows if row.leader < 0)
+        rows = (row for topic in image.topics_by_id.values() for row in topic.rows if row.leader < 0)
         beat = WriterHeartbeat(
             **self._label(),
             period_ms=round(self._period_s * 1000),

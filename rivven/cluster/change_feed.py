@@ -9,10 +9,12 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEvent
+from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEvent, TopicRenamed, creation
 
 KEPT_ITEMS_MAX = 10_000
 """Events, and the rows, rules and members in them. The newest change is kept whatever its size."""
@@ -64,14 +66,26 @@ class ChangeFeed:
         self._changes: deque[MetadataChange] = deque()
         self._names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
 
+    def _as_clients_see(self, event: Any) -> tuple[Any, ...]:
+        """A kept topic is deleted, and a restored one is created."""
+        if isinstance(event, TopicRenamed) and event.kept is None:
+            topic = self._metadata.image.topics_by_id.get(event.topic_id)
+            return () if topic is None else creation(replace(topic, name=event.name))
+        if isinstance(event, TopicCreated) or not isinstance(event, TopicEvent):
+            return (event,)
+        if event.topic_id not in self._names:
+            return ()
+        return (TopicDeleted(event.topic_id) if isinstance(event, TopicRenamed) else event,)
+
     def _note(self, events: tuple[Any, ...]) -> None:
         self._committed.set()
         self._committed.clear()
         if events and isinstance(events[0], ImageReplaced):
             self._begin()
             return
-        topics, items = {}, len(events)
-        for event in events:
+        topics, items, shown = {}, len(events), []
+        for event in (each for committed in events for each in self._as_clients_see(committed)):
+            shown.append(event)
             items += sum(len(getattr(event, name, ())) for name in ("rows", "bindings", "members", "uses"))
             if isinstance(event, TopicCreated):
                 self._names[event.topic_id] = event.name
@@ -83,4 +97,4 @@ class ChangeFeed:
         while self._changes and self._items > KEPT_ITEMS_MAX:
             dropped = self._changes.popleft()
             self._oldest, self._items = dropped.at, self._items - dropped.items
-        self._changes.append(MetadataChange(self.index, events, topics, items))
+        self._changes.append(MetadataChange(self.index, tuple(shown), topics, items))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.topic_names import is_kept
 from rivven.cluster.waiting import Committed, CommitWaiters, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.batch_search import ReadResult
@@ -52,7 +53,7 @@ class AppendSlot:
 
 
 class Partition:
-    """Belongs to the event loop. `topic_name`/`topic_id` never change for one object."""
+    """Belongs to the event loop. `topic_name` changes when a deleted topic is kept or restored."""
 
     __slots__ = (
         "_commit_waiters",
@@ -61,6 +62,7 @@ class Partition:
         "deleted",
         "high_watermark",
         "index",
+        "kept",
         "log",
         "offline_listener",
         "remote",
@@ -82,6 +84,8 @@ class Partition:
         self.topic_id = topic_id
         self.index = index
         self.deleted = False
+        self.kept = is_kept(topic_name)
+        """Whether its topic is deleted but can be restored. Only the broker itself may use it then."""
         self.offline_listener: Callable[[], None] | None = None
         """Called once when the log goes offline, which makes earlier answers about it stale."""
         self._commit_waiters: CommitWaiters | None = None
@@ -316,6 +320,10 @@ class Partition:
             self._fetch_waiters.discard(waiter)
             if not self._fetch_waiters:
                 self._fetch_waiters = None
+
+    def rename(self, topic_name: str) -> None:
+        self.topic_name, self.kept = topic_name, is_kept(topic_name)
+        self._wake_fetches()
 
     def retire(self) -> None:
         """Answer all waiters and refuse later requests, because the topic was deleted."""

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.bridges import Mirror
 from rivven.cluster.metadata.rows import PartitionRow
-from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_kept, kept_name
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
@@ -28,6 +28,8 @@ from rivven.log.files import Files
 from rivven.log.partition_files import REMOTE_START_NAME
 
 _log = logging.getLogger("rivven.replication")
+
+_NO_RETENTION = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 
 class TopicView(Protocol):
@@ -142,11 +144,14 @@ class Replicas:
         hosted = self._topics.get(topic)
         return None if hosted is None else hosted.by_index.get(index)
 
-    def leader(self, topic: str, index: int) -> Partition:
-        """A partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION and NOT_LEADER_OR_FOLLOWER."""
+    def leader(self, topic: str, index: int, *, kept: bool = False) -> Partition:
+        """A partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION and NOT_LEADER_OR_FOLLOWER.
+
+        Only the broker itself may ask for one that is `kept`.
+        """
         hosted = self._topics.get(topic)
         partition = None if hosted is None else hosted.by_index.get(index)
-        if partition is None:
+        if partition is None or (partition.kept and not kept):
             raise self._not_here(topic, index)
         if not partition.leads:
             raise NotLeaderOrFollower
@@ -155,7 +160,7 @@ class Replicas:
     def readable(self, topic: str, index: int) -> Partition:
         """Like `leader`, but the copy of a synced follower will do."""
         partition = self.partition(topic, index)
-        if partition is None:
+        if partition is None or partition.kept:
             raise self._not_here(topic, index)
         # A copy outside the synced set may hold records that an unclean election has given up.
         if not partition.leads and (partition.row is None or self._node_id not in partition.row.synced):
@@ -205,14 +210,36 @@ class Replicas:
         if self._image is None or image.version >= self._image.version:
             self._image = image
 
+    def follow_name(self, topic_id: UUID) -> None:
+        """Hide a kept topic from clients at once, or show a restored one. This needs no disk."""
+        name, topic = self._names.get(topic_id), self._committed(topic_id)
+        if name is not None and topic is not None and name != topic.name:
+            hosted = self._topics[name]
+            if topic.version >= hosted.version:
+                self._name(hosted, topic.name)
+
+    def _name(self, hosted: _HostedTopic, name: str) -> None:
+        """A topic that still has the name waits under its `kept_name` for its own change."""
+        if (other := self._topics.get(name, hosted)) is not hosted:
+            self._name(other, kept_name(name, other.topic_id))
+        if self._topics.get(hosted.name) is hosted:
+            del self._topics[hosted.name]
+        self._topics[name], self._names[hosted.topic_id] = hosted, name
+        if hosted.name != name:
+            hosted.name = name
+            self._configure(hosted)
+            for partition in hosted.partitions:
+                partition.rename(name)
+
     async def ensure(self, topic: TopicView) -> None:
         """Wait until this node's partitions of a committed topic exist, can be found and have their roles.
 
         Raises RivvenError (KAFKA_STORAGE_ERROR) when the directory cannot hold it.
         """
         while (newest := self._newest(topic)) is not None:
+            self.follow_name(topic.topic_id)
             if self._node_id is not None and self._hosts_as_it_is(newest):
-                await self._review_all(self._topics[topic.name])
+                await self._review_all(self._topics[newest.name])
                 return
             await self._prepare((newest,))
             async with self._lock:
@@ -245,7 +272,7 @@ class Replicas:
         async with self._lock:
             async for topic_id in pausing(ids):
                 if topic_id in self._names and self._committed(topic_id) is None:
-                    await self._remove(self._names[topic_id])
+                    await self._remove(self._topics[self._names[topic_id]])
             async for topic_id in pausing(ids):
                 self._unchecked.discard(topic_id)
                 try:
@@ -305,47 +332,58 @@ class Replicas:
         """Broker-wide topic defaults changed: every log takes its new configuration."""
         self._defaults = defaults
         async for hosted in pausing(list(self._topics.values())):
-            if topic := image.topics_by_id.get(hosted.topic_id):
-                self._configure(hosted, running_config(topic.configs, defaults))
+            if hosted.topic_id in image.topics_by_id:
+                self._configure(hosted)
                 await self._review_all(hosted)
 
     async def _host(self, topic: TopicView) -> None:
+        self.follow_name(topic.topic_id)
         hosted = self._topics.get(topic.name)
         if hosted is not None and hosted.version > topic.version:
             return  # A newer image was applied while this call waited for keys outside the lock.
         if hosted is not None and hosted.topic_id != topic.topic_id:
-            await self._remove(topic.name)
+            if self._committed(hosted.topic_id) is None:
+                await self._remove(hosted)
             hosted = None
             if self._newest(topic) is None:
                 return
         if hosted is None:
             hosted = _HostedTopic(topic)
         if self._node_id is not None:  # so that a deletion finds what is made, even if the rest fails
-            self._topics[topic.name], self._names[topic.topic_id] = hosted, topic.name
-        config = running_config(topic.configs, self._defaults)
+            self._name(hosted, self._newest_name(topic))
         reconfigured = hosted.configs != topic.configs
         if reconfigured:
             hosted.configs = topic.configs
-            self._configure(hosted, config)
+            self._configure(hosted)
         wanted = self._wanted(topic)
         if self._node_id is not None and (moved := hosted.by_index.keys() - set(wanted)):
             await self._drop(hosted, sorted(moved))
         missing = [index for index in wanted if index not in hosted.by_index]
-        logs = await self._directory.open_partitions(topic.topic_id, missing, config)
-        config = running_config(topic.configs, self._defaults)  # the defaults may have changed meanwhile
+        logs = await self._directory.open_partitions(topic.topic_id, missing, self._config_of(hosted))
+        config = self._config_of(hosted)  # The defaults or the name may have changed meanwhile.
         for log in logs:
             log.update_config(config)
-            partition = self._kind(topic.name, topic.topic_id, log.partition, log)
+            partition = self._kind(hosted.name, topic.topic_id, log.partition, log)
             partition.offline_listener = self.changed
             hosted.by_index[log.partition] = partition
         hosted.arrange()
         if missing or reconfigured or hosted.era != self.era_of(topic.topic_id):
             self._join_tiers(hosted, config)
         hosted.version = topic.version
-        self._topics[topic.name], self._names[topic.topic_id] = hosted, topic.name
+        self._name(hosted, self._newest_name(topic))
         self.version += 1
         if missing or reconfigured:
             await self._review_all(hosted)
+
+    def _newest_name(self, topic: TopicView) -> str:
+        """A topic that was deleted meanwhile must not take the name from a restored one."""
+        newest = self._newest(topic)
+        return kept_name(topic.name, topic.topic_id) if newest is None else newest.name
+
+    def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
+        """The records of a kept topic outlast its grace period, however short their retention is."""
+        configs = {**hosted.configs, **_NO_RETENTION} if is_kept(hosted.name) else hosted.configs
+        return running_config(configs, self._defaults)
 
     def _join_tiers(self, hosted: _HostedTopic, config: TopicConfig) -> None:
         """Give a `remote` to the partitions that have or get records in a bucket, and to no others."""
@@ -389,16 +427,16 @@ class Replicas:
         """Make cached answers about partitions stale."""
         self.version += 1
 
-    def _configure(self, hosted: _HostedTopic, config: TopicConfig) -> None:
+    def _configure(self, hosted: _HostedTopic) -> None:
         self.version += 1
+        config = self._config_of(hosted)
         for partition in hosted.partitions:
             partition.log.update_config(config)
 
-    async def _remove(self, name: str) -> None:
+    async def _remove(self, hosted: _HostedTopic) -> None:
         if self.before_deletion is not None:
-            await self.before_deletion(self._topics[name].topic_id)
-        hosted = self._topics.pop(name)
-        del self._names[hosted.topic_id]
+            await self.before_deletion(hosted.topic_id)
+        del self._topics[hosted.name], self._names[hosted.topic_id]
         gone = await self._drop(hosted, list(hosted.by_index))
         if hosted.topic_id in self.unhosted:
             gone &= await self._delete(key for key in self._directory.stored() if key[0] == hosted.topic_id)
@@ -406,7 +444,7 @@ class Replicas:
             try:
                 await self._keys.forget(hosted.topic_id)
             except (RivvenError, OSError) as error:
-                _log.error("cannot destroy the keys of the deleted topic %s: %s", name, error)
+                _log.error("cannot destroy the keys of the deleted topic %s: %s", hosted.name, error)
 
     async def _drop(self, hosted: _HostedTopic, indexes: list[int]) -> bool:
         """Delete partitions of a topic, and say whether all are gone."""

@@ -457,6 +457,14 @@ _TOPICS = (
     ),
     _fixed("delete.topic.enable", SettingKind.BOOLEAN, True, "Whether topics can be deleted."),
     _fixed(
+        "delete.topic.grace.ms",
+        SettingKind.LONG,
+        0,
+        "How long a deleted topic can be restored; 0 deletes it at once.",
+        minimum=0,
+        maximum=365 * 24 * 3600 * 1000,
+    ),
+    _fixed(
         HAS_BUCKET,
         SettingKind.BOOLEAN,
         False,

@@ -296,5 +296,11 @@ class ForgetTopics(Struct, frozen=True):
     limit: int
 
 
+class MoveOffsets(Struct, frozen=True):
+    """Let the offsets of these groups follow kept and restored topics; answered with whether all have."""
+
+    group_ids: tuple[str, ...]
+
+
 OffsetTable = dict[str, dict[int, CommittedOffset]]
 """The offsets of one group: topic -> partition -> offset."""

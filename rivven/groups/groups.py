@@ -39,6 +39,7 @@ from rivven.groups.commands import (
     MemberDescription,
     MemberRefused,
     MemberRequest,
+    MoveOffsets,
     OffsetTable,
     ShareRequest,
     SyncGroup,
@@ -357,10 +358,13 @@ class GroupMachine:
             error = ErrorCode.GROUP_ID_NOT_FOUND
         else:
             error = offsets.check_commit(command, group)
+        image = self._image()
+        if error is ErrorCode.NONE and image.former_names and self._awaits_move(command):
+            error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
         expire_ms = min(now_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
-        events, codes, topics = [], [], self._image().topics
+        events, codes, topics = [], [], image.topics
         allowance = Allowance(self.offsets_of(command.group_id), self._room, command.producer is not None)
         for offset in command.offsets:
             if not offsets.metadata_fits(offset.metadata, self._settings):
@@ -372,6 +376,9 @@ class GroupMachine:
             committed = CommittedOffset(
                 offset.offset, epoch, offset.metadata, now_ms, expire_ms, command.principal, topic_id
             )
+            if topic_id is None and offset.topic in image.former_names:  # It was deleted meanwhile.
+                codes.append(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                continue
             stored = OffsetStored(command.group_id, offset.topic, offset.partition, committed)
             if not allowance.take(stored):
                 codes.append(ErrorCode.INVALID_COMMIT_OFFSET_SIZE)
@@ -382,6 +389,21 @@ class GroupMachine:
         if group is not None and command.member_id in group.members and command.producer is None:
             renewed = (_renewal(group, command.member_id, now_ms),)
         return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
+
+    def _awaits_move(self, command: CommitOffsets) -> bool:
+        from rivven.groups.renaming import unsettled  # Only a grace period needs this.
+
+        names = unsettled(self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id))
+        return any(offset.topic in names for offset in command.offsets)
+
+    def _move_offsets(self, command: MoveOffsets, ticket: int | None, _now_ms: int) -> Outcome:
+        from rivven.groups.renaming import moves
+
+        found = [
+            moves(self._image(), group_id, self.offsets_of(group_id), self.pending.of(group_id))
+            for group_id in command.group_ids
+        ]
+        return _answer(ticket, None not in found, events=tuple(each for some in found for each in some or ()))
 
     def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now_ms: int) -> Outcome:
         return _answer(ticket, None, events=(command,))
@@ -529,6 +551,7 @@ _DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] 
     ExpireOffsets: GroupMachine._expire,
     MatchTopicIds: GroupMachine._match_topic_ids,
     ForgetTopics: GroupMachine._forget_topics,
+    MoveOffsets: GroupMachine._move_offsets,
     DeleteGroup: GroupMachine._delete_group,
     DescribeGroup: GroupMachine._describe,
     ListGroups: GroupMachine._list,

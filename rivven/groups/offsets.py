@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.topic_names import is_kept
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetTable
 from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
@@ -84,6 +85,8 @@ def matched(
     for (name, index), committed in newest.items():
         if (topic := image.topics.get(name)) is None or committed.topic_id in image.topics_by_id:
             continue
+        if name in image.former_names:
+            continue  # `renaming` tells whose it is.
         if committed.topic_id is not None:
             yield OffsetRemoved(group_id, name, index)
         elif (name, index) not in pending:
@@ -118,11 +121,11 @@ def expired(
 def unused(
     offsets: OffsetTable, keep: frozenset[str] | None, since: int | None, settings: GroupSettings, now_ms: int
 ) -> list[tuple[str, int]]:
-    """The expired offsets outside the topics in `keep`. None keeps all topics."""
+    """The expired offsets outside the topics in `keep`. None keeps all topics. Kept topics keep theirs."""
     return [
         (topic, partition)
         for topic, partitions in offsets.items()
-        if keep is not None and topic not in keep
+        if keep is not None and topic not in keep and not is_kept(topic)
         for partition, committed in partitions.items()
         if _is_expired(committed, since, settings.retention_ms, now_ms)
     ]

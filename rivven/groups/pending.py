@@ -32,6 +32,9 @@ class PendingOffsets:
     def partitions(self, group_id: str) -> Collection[tuple[str, int]]:
         return self.by_group.get(group_id, ())
 
+    def of(self, group_id: str) -> list[OffsetStaged]:
+        return [staged for line in self.by_group.get(group_id, {}).values() for staged in line]
+
     def masked(self, group_id: str, table: OffsetTable) -> OffsetTable:
         """A group's offsets with UNSTABLE for every pending partition."""
         if group_id not in self.by_group:

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
 from rivven.core.tasks import Tasks
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
@@ -30,6 +30,7 @@ from rivven.groups.commands import (
     ListGroups,
     MatchTopicIds,
     MemberRequest,
+    MoveOffsets,
     OffsetTable,
     PlanTargets,
     ShareRequest,
@@ -53,6 +54,9 @@ EXPIRE_OFFSETS_PER_TURN = 1_000
 
 FORGET_OFFSETS_PER_TURN = 500
 """Offsets removed by one command when topics are deleted: each is a record to write (about 5 µs)."""
+
+MOVE_RETRY_SECONDS = 0.25
+"""The pause while offsets cannot follow their topic, because of an open transaction or a refused write."""
 
 _Shard = Shard[GroupMachine]
 
@@ -90,6 +94,8 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         self._topic_exists = topic_exists
         self._deleted: WeakKeyDictionary[_Shard, set[str]] = WeakKeyDictionary()
         """Topics that were deleted while a shard loaded. Others may have their names by now."""
+        self._moving: dict[_Shard, bool] = {}
+        """The shards whose offsets are being moved, and whether they need another pass."""
 
     def start(self) -> None:
         """Begin to load all shards in the background, and to expire offsets."""
@@ -106,7 +112,12 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         machine, deleted = shard.runner.committed, self._deleted.pop(shard, ())
         topics = {topic for table in machine.offsets.values() for topic in table}
         topics.update(staged.offset.topic for staged in machine.pending)
-        missing = frozenset(topic for topic in topics if topic in deleted or not self._topic_exists(topic))
+        renamed = {topic for topic in topics if topic in self.image().former_names or is_kept(topic)}
+        if renamed:
+            self._move_offsets(shard)
+        missing = frozenset(
+            topic for topic in topics - renamed if topic in deleted or not self._topic_exists(topic)
+        )
         if missing:
             await _forget(shard.runner, missing)
         for group_ids in _slices(machine):
@@ -172,6 +183,10 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         """
         machine = self._shard(self.shard_of(group_id)).check().committed
         table = machine.offsets_of(group_id)
+        if self.image().former_names or any(map(is_kept, table)):
+            from rivven.groups.renaming import as_clients_see  # Only a grace period needs this.
+
+            return as_clients_see(self.image(), table, machine.pending.of(group_id) if stable else ())
         return machine.pending.masked(group_id, table) if stable else table
 
     async def list_groups(self, prefix: str = "") -> list[GroupListing]:
@@ -195,6 +210,30 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                     await _forget(shard.runner, topics)
                 except RivvenError as error:
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
+
+    def topics_renamed(self) -> None:
+        """Let offsets follow the topics that are kept or restored. Shards that load do so afterwards."""
+        for shard in self._shards.values():
+            if shard.loaded and (shard.runner.deciding.offsets or shard.runner.deciding.pending.by_group):
+                self._move_offsets(shard)
+
+    def _move_offsets(self, shard: _Shard) -> None:
+        async def move() -> None:
+            while self._moving[shard] and not shard.failed:
+                self._moving[shard] = False
+                try:
+                    portions = _slices(shard.runner.deciding)
+                    done = all([await shard.runner.submit(MoveOffsets(some)) for some in portions])
+                except RivvenError:
+                    done = False
+                if not done:
+                    self._moving[shard] = True
+                    await asyncio.sleep(MOVE_RETRY_SECONDS)
+            del self._moving[shard]
+
+        if shard not in self._moving:
+            self._tasks.spawn(move(), "move the offsets of kept and restored topics")
+        self._moving[shard] = True
 
     async def clear(self, index: int, prefixes: tuple[str, ...]) -> None:
         """Delete a shard's groups of namespaces that end, members and all. Raises RivvenError."""

@@ -23,6 +23,7 @@ from rivven.cluster.metadata.topics import (
     TopicConfigsChanged,
     TopicCreated,
     TopicDeleted,
+    TopicRenamed,
 )
 from rivven.identity.sessions import LiveSession, Sessions
 
@@ -39,6 +40,7 @@ _NOT_ABOUT_IDENTITY = (
     ClusterInitialised,
     TopicCreated,
     TopicDeleted,
+    TopicRenamed,
     PartitionsAdded,
     TopicConfigsChanged,
     BrokerConfigsChanged,

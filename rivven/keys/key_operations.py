@@ -147,7 +147,8 @@ class KeyOperations:
         """Topics whose re-encryption was asked for since the start, or before and not finished."""
         asked = set(self._topic_keys.rewriting())
         found = (
-            self._progress(topic, topic.topic_id in asked) for topic in self._metadata.image.topics.values()
+            self._progress(topic, topic.topic_id in asked)
+            for topic in self._metadata.image.topics_by_id.values()
         )
         return list(filter(None, found))
 
@@ -295,7 +296,7 @@ class KeyOperations:
         return found
 
     def _topic(self, name: str) -> Topic:
-        topic = self._metadata.image.topics.get(name)
+        topic = self._metadata.image.find_topic(name)
         if topic is None:
             raise NotFound("there is no such topic")
         return topic

@@ -49,7 +49,7 @@ class KeyUses:
 
         It inspects every segment, which opens logs not used since the start, so it runs only on request.
         """
-        topics = list(self._metadata.image.topics.values())
+        topics = list(self._metadata.image.topics_by_id.values())
         return await self._inventory_of([(topic, *await self._topics.sealed(topic)) for topic in topics])
 
     async def quick_inventory(self) -> KeyInventory:
@@ -57,7 +57,7 @@ class KeyUses:
 
         The metrics use this. It is accurate enough for KEKs, because one KEK wraps all keys of a topic.
         """
-        topics = list(self._metadata.image.topics.values())
+        topics = list(self._metadata.image.topics_by_id.values())
         stored = self._topic_keys.stored()
         found = await self._inventory_of(
             [

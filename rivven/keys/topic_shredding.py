@@ -43,6 +43,7 @@ from rivven.keys.store_copy import StoreCopies
 from rivven.keys.tenant_erasure import about_erased, planned, resource_of
 from rivven.keys.topic_erasure import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
+from rivven.protocol.namespaces import local
 from rivven_keys.provider import KeyProviderError
 
 SHRED_SECONDS_MAX = 100.0
@@ -132,8 +133,16 @@ class TopicShredding:
             text += f", which waits after the step {self.running.step}: {self.problem}"
         return KeysBusy(text)
 
+    def erasables(self, topic: str) -> list[Topic]:
+        """The deleted topics of this name that are kept, and then the one that has the name now."""
+        former = {
+            each.name: each for _, each in self._metadata.image.formerly(topic) if each.known_as == topic
+        }
+        kept = [self.erasable(name) for name, each in former.items() if each.kept]
+        return kept if kept and topic not in self._metadata.image.topics else [*kept, self.erasable(topic)]
+
     def erasable(self, topic: str) -> Topic:
-        found = self._metadata.image.topics.get(topic)
+        found = self._metadata.image.find_topic(topic)
         if found is None:
             raise NotFound("there is no such topic")
         if found.internal:
@@ -143,10 +152,21 @@ class TopicShredding:
         return found
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
+        """Erase a topic and return its certificate. Each kept topic of its name gets one of its own before.
+
+        A started erasure continues after a RivvenError.
+        """
         if self.running is not None:
             raise self.busy()
-        found = self.erasable(topic)
+        every = self.erasables(topic)
+        for found in every if every[1:] else ():  # A refusal comes before anything is destroyed.
+            await self._plan(found, principal, accept_plaintext)
+        return [await self._shred(found, principal, accept_plaintext) for found in every][-1]
+
+    async def _shred(self, found: Topic, principal: str, accept_plaintext: bool) -> bytes:
+        if self.running is not None:
+            raise self.busy()
+        topic = found.known_as
         with self._exclusive(f"the shredding of {topic}"):
             await self._topic_keys.freeze(found.topic_id)
             try:
@@ -258,12 +278,11 @@ class TopicShredding:
         """Plan the erasure without starting it. Raises RivvenError."""
         stored = self._topic_keys.stored().get(topic.topic_id)
         if stored is None:
-            raise KeyOperationRefused(
-                f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic delete"
-            )
+            raise without_keys(topic)
         configured = self._metadata.topic_config(topic).encryption_key
         self._check_keys_available((stored.key_name, configured, *stored.former_names, stored.wrapped.key_id))
         known = await asyncio.to_thread(self._files.plain_segments, topic.topic_id)
+        topic = self._metadata.image.topics_by_id.get(topic.topic_id, topic)  # Its name may have changed.
         partitions = [
             with_formerly_plain(partition, *known.get(partition.partition, ((), 0)))
             for partition in await self._topics.partitions(topic)
@@ -289,7 +308,7 @@ class TopicShredding:
             id=uuid.uuid4().hex,
             cluster_id=self._metadata.image.cluster_id,
             topic_id=topic.topic_id,
-            topic=topic.name,
+            topic=topic.known_as,
             principal=principal,
             requested_ms=self._clock.now_ms(),
             provider=self._keks.provider.name,
@@ -316,7 +335,7 @@ class TopicShredding:
         """Raises KeyOperationRefused if destroying these keys could lose others that were not rewrapped."""
         missing = self._keks.unavailable(keys)
         if missing:
-            names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
+            names = {topic.topic_id: topic.name for topic in self._metadata.image.topics_by_id.values()}
             topic_id, reason = next(iter(missing.items()))
             raise KeyOperationRefused(
                 f"the keys of {len(missing)} topics cannot be had now; destroying what wraps them would"
@@ -364,6 +383,13 @@ def _plain_segments_text(partitions: Sequence[ErasedPartition]) -> str:
         return ""
     more = f" and {count - SEGMENTS_SHOWN_MAX} more" if count > SEGMENTS_SHOWN_MAX else ""
     return f" (segments by partition and offsets {', '.join(found[:SEGMENTS_SHOWN_MAX])}{more})"
+
+
+def without_keys(topic: Topic) -> KeyOperationRefused:
+    command = "delete" if topic.kept is None else f"purge {local(topic.known_as)}"
+    return KeyOperationRefused(
+        f"{topic.name} has no keys, so nothing can be destroyed: delete it with rivven topic {command}"
+    )
 
 
 def _abbreviated(numbers: Sequence[int]) -> str:

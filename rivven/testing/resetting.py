@@ -57,7 +57,7 @@ _OWN_TOPICS: Mapping[str, Mapping[str, str]] = {
 
 
 def _of_topics(topics: Topics) -> Iterator[Any]:
-    for topic in topics.by_name.values():
+    for topic in topics.by_id.values():
         if not topic.internal:
             yield DeleteTopic(topic.topic_id, despite=ALWAYS)
         elif topic.configs != (first := _OWN_TOPICS.get(topic.name, topic.configs)):

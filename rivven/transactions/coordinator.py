@@ -136,7 +136,9 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
 
     async def _finish(self, shard: _Shard, transaction: StoredTransaction, ended: asyncio.Event) -> None:
         marker = transaction.marker(shard.store.leader_epoch)
-        await self._markers.deliver(marker, transaction.partitions, lambda: not shard.failed)
+        await self._markers.deliver(
+            marker, transaction.partitions, transaction.started_ms, lambda: not shard.failed
+        )
         # The waiters run after the command below is decided, and can share its write.
         ended.set()
         if self._ending.get(transaction.transactional_id) is ended:

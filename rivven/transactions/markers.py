@@ -10,13 +10,16 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
+from uuid import UUID
 
 from msgspec import Struct, msgpack
 
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Membership, Peer, decoded
+from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.shards.transactional import TransactionEnded
@@ -36,18 +39,25 @@ PAUSE_SECONDS = (0.02, 0.05, 0.1, 0.2, 0.5)
 
 WARN_AT_TRY = 30
 
+CLOCK_MARGIN_MS = 300_000
+"""How far a coordinator's clock and metadata may be from those of the controller that deleted a topic."""
+
 _DONE = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
 """A partition that knows a later epoch of the producer has ended this transaction before."""
 
 _Target = tuple[str, int, int]
 """Topic, partition and leader epoch. The epoch is -1 where any will do."""
 
+_Place = tuple[UUID, int]
 
-class _Request(Struct, frozen=True):
+
+class _Request(Struct, frozen=True, omit_defaults=True):
     number: tuple[int, int]
     """The sender's node epoch, and a count of its calls."""
     ended: TransactionEnded
     targets: list[_Target]
+    topic_ids: list[UUID] = []
+    """One for each target, because the two nodes may not yet agree on which topic has a name."""
 
 
 class Markers:
@@ -77,52 +87,67 @@ class Markers:
             links.serve(Call.MARKERS, self._serve)
 
     async def deliver(
-        self, ended: TransactionEnded, partitions: Partitions, wanted: Callable[[], bool]
+        self, ended: TransactionEnded, partitions: Partitions, started_ms: int, wanted: Callable[[], bool]
     ) -> None:
         """Try until each partition has committed the marker or is deleted, or until `wanted` is false."""
-        left = dict.fromkeys(sorted(partitions), ErrorCode.LEADER_NOT_AVAILABLE)
+        codes: dict[_Place, ErrorCode] = {}
 
-        async def send(node_id: int, targets: list[_Target]) -> None:
+        async def send(node_id: int, targets: list[tuple[_Target, UUID]]) -> None:
             for start in range(0, len(targets), MARKERS_AT_ONCE):
-                some = targets[start : start + MARKERS_AT_ONCE]
+                some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
-                    for target, code in zip(some, await self._send(node_id, ended, some), strict=True):
-                        left[target[:2]] = code
+                    places = ((topic_id, target[1]) for target, topic_id in some.items())
+                    codes.update(zip(places, await self._send(node_id, ended, some), strict=True))
+
+        def missing() -> dict[_Place, Topic]:
+            return {
+                (topic.topic_id, index): topic
+                for name, index in sorted(partitions)
+                for topic in self._topics_named(name, started_ms)
+                if index < topic.partitions and codes.get((topic.topic_id, index)) not in _DONE
+            }
 
         for tries in itertools.count():
-            await asyncio.gather(*itertools.starmap(send, self._by_leader(left).items()))
-            left = {key: code for key, code in left.items() if code not in _DONE}
+            await asyncio.gather(*itertools.starmap(send, self._by_leader(missing()).items()))
+            left = missing()
             if not left or not wanted():
                 return
             self._metrics.marker_retries.value += len(left)
             if tries == WARN_AT_TRY:
-                key, code = next(iter(left.items()))
+                place, topic = next(iter(left.items()))
                 _log.warning(
                     "a transaction of producer %d cannot end in %s-%d yet: %s",
                     ended.producer.id,
-                    *key,
-                    code.name,
+                    topic.name,
+                    place[1],
+                    codes.get(place, ErrorCode.LEADER_NOT_AVAILABLE).name,
                 )
             await asyncio.sleep(PAUSE_SECONDS[min(tries, len(PAUSE_SECONDS) - 1)])
 
-    def _by_leader(self, left: dict[tuple[str, int], ErrorCode]) -> dict[int, list[_Target]]:
-        """Sort partitions by their leaders, and note deleted ones as done."""
-        leaders: dict[int, list[_Target]] = {}
-        topics = self._metadata.image.topics
-        for name, index in left:
-            topic = topics.get(name)
-            if topic is None or index >= topic.partitions:
-                left[name, index] = ErrorCode.NONE
-            elif not topic.rows:
-                leaders.setdefault(self._metadata.node_id, []).append((name, index, -1))
+    def _topics_named(self, name: str, since_ms: int) -> list[Topic]:
+        """A kept or restored topic needs the marker too, or its readers would wait for ever. One that the
+        transaction has not written to gets a marker that ends nothing."""
+        image = self._metadata.image
+        found = [topic for until_ms, topic in image.formerly(name) if until_ms + CLOCK_MARGIN_MS >= since_ms]
+        return [*found, image.topics[name]] if name in image.topics else found
+
+    def _by_leader(self, left: dict[_Place, Topic]) -> dict[int, list[tuple[_Target, UUID]]]:
+        leaders: dict[int, list[tuple[_Target, UUID]]] = {}
+        for (topic_id, index), topic in left.items():
+            if not topic.rows:
+                leaders.setdefault(self._metadata.node_id, []).append(((topic.name, index, -1), topic_id))
             elif (row := topic.rows[index]).leader >= 0:
-                leaders.setdefault(row.leader, []).append((name, index, row.leader_epoch))
+                leaders.setdefault(row.leader, []).append(((topic.name, index, row.leader_epoch), topic_id))
         return leaders
 
-    async def _send(self, node_id: int, ended: TransactionEnded, targets: list[_Target]) -> list[ErrorCode]:
+    async def _send(self, node_id: int, ended: TransactionEnded, ids: dict[_Target, UUID]) -> list[ErrorCode]:
+        targets, topic_ids = list(ids), list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
-            return await self._write_all(ended, targets)
-        request = msgpack.encode(_Request((self._membership.epoch, next(self._numbers)), ended, targets))
+            return await self._write_all(ended, targets, topic_ids)
+        if self._metadata.image.nodes.level < KEPT_TOPICS_LEVEL:
+            topic_ids = []
+        number = self._membership.epoch, next(self._numbers)
+        request = msgpack.encode(_Request(number, ended, targets, topic_ids))
         try:
             answer = await self._links.call(node_id, Call.MARKERS, [request], WRITE_SECONDS + 1)
             return decoded(answer, list[ErrorCode])
@@ -134,18 +159,26 @@ class Markers:
         if request.number <= self._newest.get(peer.node_id, (-1, -1)):
             raise RivvenError("a later call has overtaken this one", ErrorCode.REQUEST_TIMED_OUT)
         self._newest[peer.node_id] = request.number
-        return [msgpack.encode(await self._write_all(request.ended, request.targets))]
+        return [msgpack.encode(await self._write_all(request.ended, request.targets, request.topic_ids))]
 
-    async def _write_all(self, ended: TransactionEnded, targets: list[_Target]) -> list[ErrorCode]:
-        return await asyncio.gather(*(self.write(ended, *target) for target in targets))
+    async def _write_all(
+        self, ended: TransactionEnded, targets: list[_Target], topic_ids: list[UUID]
+    ) -> list[ErrorCode]:
+        ids = dict(zip(targets, topic_ids, strict=False))
+        return await asyncio.gather(*(self.write(ended, *target, ids.get(target)) for target in targets))
 
     async def write(
-        self, ended: TransactionEnded, topic: str, index: int, leader_epoch: int = -1
+        self,
+        ended: TransactionEnded,
+        topic: str,
+        index: int,
+        leader_epoch: int = -1,
+        topic_id: UUID | None = None,
     ) -> ErrorCode:
         """Write one marker on this node, and wait until it is committed."""
         try:
-            partition = self._replicas.leader(topic, index)
-            if leader_epoch not in (-1, partition.leader_epoch):
+            partition = self._replicas.leader(topic, index, kept=True)
+            if leader_epoch not in (-1, partition.leader_epoch) or topic_id not in (None, partition.topic_id):
                 raise NotLeaderOrFollower
             async with asyncio.timeout(None if self._links is None else WRITE_SECONDS):
                 if topic == GROUP_TOPIC:

@@ -14,6 +14,7 @@ from confluent_kafka import KafkaException, Producer, ShareConsumer
 
 from rivven.types import Operation, ResourceType
 from rivven_client.connection import Connection
+from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import source as postgres_source
@@ -155,7 +156,7 @@ class World:
 
     def _place(self, name, **extra):
         if name not in self.places:
-            settings = backups.FEW_PARTITIONS | tiered.QUICK
+            settings = backups.FEW_PARTITIONS | tiered.QUICK | {"delete.topic.grace.ms": 3_600_000}
             broker = ShippedBroker(self._directory.mktemp(name), settings=settings, extra=extra)
             self.places[name] = Place(self._stack.enter_context(broker.unharmed()))
         return self.places[name]
@@ -392,6 +393,20 @@ def restore(w):
     assert backups.restore(node, "--keyring", keyring).facts["restored"]
     node.start()
     return w.backed_up.read(topics)
+
+
+def undone_deletion(w):
+    """The analyst tries a name that no rule covers first."""
+    w.home.fill(topics := named("undone-{}"))
+    restored = []
+    with admin_of(w.home.broker, w.home.analyst) as analyst:
+        for topic in topics:
+            analyst.delete_topic(topic)
+            try:
+                restored.append(analyst.restore_topic(topic, new_name=f"free-{topic}")["topic"])
+            except ClientFailed:
+                restored.append(analyst.restore_topic(topic)["topic"])
+    return w.home.read(restored)
 
 
 # -- the matrix ----------------------------------------------------------------------------------------------

@@ -68,6 +68,7 @@ WAYS = {
     "fetch from the bucket": Way("rivven.remote.remote_log"),
     "objects in the bucket": Way("rivven.remote.cutting", ((ON_READ, "goes to the bucket unencrypted"),)),
     "restore": Way("rivven.backup.logs"),
+    "undone deletion": Way("POST /v1/deleted-topics/{topic}/restore"),
 }
 
 NO_WAYS = {
@@ -92,6 +93,7 @@ NO_WAYS = {
         " PATCH /console/api/topics/{topic}, DELETE /console/api/topics/{topic},"
         " PUT /console/api/topics/{topic}/partitions, GET /console/api/topics/{topic}/messages/plan,"
         " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
+        " POST /v1/deleted-topics/{topic}/purge,"
         " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
     ),
 }

@@ -289,6 +289,7 @@ def test_every_documented_command_is_run_here() -> None:
     run |= {"source forget"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
     run |= set(re.findall(r"^rivven (bridge \w+)", bridges, re.MULTILINE))  # tests/bridges types those.
+    run |= {"topic restore", "topic purge"}  # tests/conformance/test_deleted_topics.py types those.
     assert run == {name for name, _ in documented_commands()}
 
 

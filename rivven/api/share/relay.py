@@ -119,7 +119,7 @@ class Relay:
     def led(self, place: Place) -> Partition:
         """The partition, if this node leads it and can read it."""
         topic = self.image().topics_by_id.get(place[0])
-        partition = None if topic is None else self._replicas.leader(topic.name, place[1])
+        partition = None if topic is None or topic.kept else self._replicas.leader(topic.name, place[1])
         if partition is None or partition.topic_id != place[0]:
             raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_ID)
         partition.check_online()

@@ -70,7 +70,7 @@ class Balancer:
         """Returns the seconds that planning took."""
         disks = await self._disks()
         image, turn = self._log.committed.image, self._turns.begin()
-        nodes, topics = image.nodes.by_id, dict(image.topics)
+        nodes, topics = image.nodes.by_id, {topic.name: topic for topic in image.topics_by_id.values()}
         copies, now = image.of(Topics).replica_counts.copy(), self._clock.monotonic()
         moves, state = await turn.through(
             self._rules.decide(image.nodes, list(topics.values()), copies, disks, now)
@@ -85,6 +85,7 @@ class Balancer:
                 move
                 for move in moves
                 if (topic := image.topics_by_id.get(topics[move.topic].topic_id))
+                and topic.name == move.topic
                 and topic.rows[move.partition] == topics[move.topic].rows[move.partition]
             ]
             with suppress(RivvenError):  # The next round sees what has become of them.
@@ -97,7 +98,9 @@ class Balancer:
         image, targets = self._log.committed.image, []
         for move in moves:
             name, index, before, after, size, (cause, _) = move
-            targets.append(((image.topics[name].topic_id, index), after))
+            topic = image.find_topic(name)
+            assert topic is not None
+            targets.append(((topic.topic_id, index), after))
             # The line comes first, because a move may begin although its answer is lost.
             _log.info(
                 "moving %s-%d (%d bytes) from %s to %s: %s",

@@ -245,7 +245,7 @@ class Supervisor:
         }
         due = [
             partition
-            async for partition, row in _rows(list(self._log.committed.image.topics.values()))
+            async for partition, row in _rows(list(self._log.committed.image.topics_by_id.values()))
             if (first := row.replicas[0]) != row.leader and first in steady and first in row.synced
         ]
         for start in range(0, len(due), ELECTIONS_AT_ONCE):

@@ -48,6 +48,23 @@ class DeleteTopic(Struct, frozen=True):
     despite: str = "none"
     """The `deletion.protection` that does not stop it: "while_read" if the sender has found no reader, and
     "always" for an erasure, which no protection stops."""
+    grace_ms: int = 0
+    """How long it can be restored. With 0 it goes at once, even if it is kept already."""
+
+
+class RestoreTopic(Struct, frozen=True):
+    """Bring a kept topic back under a stored name, unless it was deleted anew since. Reply: the `Topic`."""
+
+    topic_id: UUID
+    deleted_ms: int
+    name: str
+
+
+class PurgeTopic(Struct, frozen=True):
+    """End the grace period of a kept topic, unless it was restored since. Reply: None."""
+
+    topic_id: UUID
+    deleted_ms: int
 
 
 class CreatePartitions(Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import Any
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.inheritance_endings import ended_inheritances
 from rivven.cluster.metadata.mark_endings import ended_marks
@@ -35,7 +36,15 @@ class MetadataMachine:
         if family is None:
             raise TypeError(f"not a metadata command: {type(command).__name__}")
         command = with_tenant_key(command, self.image)
-        events, reply = self.image.of(family).decide(command, self.image, now_ms)
+        keeps = isinstance(command, DeleteTopic) and command.grace_ms
+        if keeps or isinstance(command, RestoreTopic | PurgeTopic):
+            from rivven.cluster.metadata import kept_topics  # Only a grace period needs this.
+
+            events, reply = kept_topics.decide(command, self.image, now_ms)
+        else:
+            events, reply = self.image.of(family).decide(command, self.image, now_ms)
+        if keeps:  # Nothing else follows before the purge.
+            return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)
         events = self.image.of(Bridges).beside(asked, events, self.image, now_ms)
         events = (*events, *self.image.of(RemoteFolders).beside(events, self.image, now_ms))

@@ -181,7 +181,9 @@ def audit_topic_of(image: Image, tenant: str) -> str | None:
 
 
 def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
-    return (topic for prefix in prefixes for topic in image.of(Topics).in_namespace(prefix).values())
+    for prefix in prefixes:
+        yield from image.of(Topics).in_namespace(prefix).values()
+        yield from image.of(Topics).kept_in(prefix).values()
 
 
 def _order(tenant: Tenant, ending: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
@@ -199,7 +201,7 @@ def _order(tenant: Tenant, ending: Ending, command: BeginEnding, image: Image, n
         requested_ms=now_ms,
         key_names=(tenant.key,),
         topics=tuple(
-            ListedTopic(realm_of(topic.name), local(topic.name), topic.topic_id, topic.partitions)
+            ListedTopic(realm_of(topic.name), local(topic.known_as), topic.topic_id, topic.partitions)
             for topic in topics[:TOPICS_LISTED_MAX]
         ),
         topic_count=len(topics),

@@ -108,7 +108,8 @@ def reply_of_repeat(command: Any, doubts: int, reply: Any, before: Topic | None,
 def subject_of(command: Any, image: MetadataImage) -> Topic | None:
     """The topic that a command deletes or grows, as the image has it."""
     if isinstance(command, DeleteTopic):
-        return image.topics_by_id.get(command.topic_id)
+        topic = image.topics_by_id.get(command.topic_id)
+        return None if topic is None or (topic.kept and command.grace_ms) else topic
     return image.topics.get(command.name) if isinstance(command, CreatePartitions) else None
 
 

@@ -39,7 +39,14 @@ from rivven.cluster.metadata.sharing import Sharing
 from rivven.cluster.metadata.subjects import Subjects
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
-from rivven.cluster.metadata.topics import BrokerConfigs, PartitionsAdded, TopicCreated, TopicDeleted, Topics
+from rivven.cluster.metadata.topics import (
+    BrokerConfigs,
+    PartitionsAdded,
+    TopicCreated,
+    TopicDeleted,
+    TopicRenamed,
+    Topics,
+)
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily
 from rivven.cluster.metadata.wasm import WasmModules
@@ -97,7 +104,12 @@ class MetadataImage(Image):
         super().__init__(FAMILIES, broker or BrokerValues(0, {}), topic_names)
         topics, credentials = self.of(Topics), self.of(ScramCredentials)
         self.topics = topics.by_name
+        """The topics that clients see."""
         self.topics_by_id = topics.by_id
+        """All topics that are stored, with the deleted ones that are `kept`."""
+        self.find_topic = topics.find
+        self.formerly = topics.formerly
+        self.former_names = topics.by_former_name
         self.mirrors = self.of(Bridges).mirrors
         self.remote_keys = self.of(RemoteKeys).by_topic
         self.nodes = self.of(Nodes)
@@ -114,7 +126,7 @@ class MetadataImage(Image):
         self.realms.root = weakref.ref(self)
 
     def apply(self, event: Any) -> None:
-        counted = isinstance(event, TopicCreated | TopicDeleted | PartitionsAdded)
+        counted = isinstance(event, TopicCreated | TopicDeleted | TopicRenamed | PartitionsAdded)
         if counted and (before := self.topics_by_id.get(event.topic_id)):
             self.realms.count_topic(before, -1)
         super().apply(event)

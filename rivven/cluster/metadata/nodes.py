@@ -44,6 +44,9 @@ THROTTLE_LEVEL = 5
 TIERS_LEVEL = 6
 """From this level on, every node knows that a log may have a remote part."""
 
+KEPT_TOPICS_LEVEL = 7
+"""From this level on, every node keeps a deleted topic during its grace period."""
+
 LEVELS = (1, 7)
 """The oldest and the newest level of the cluster that this version works in. A new kind of event or call
 raises the second, and is used only after `UpgradeCluster`."""

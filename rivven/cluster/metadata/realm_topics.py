@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic
+from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, RestoreTopic
 from rivven.cluster.metadata.group_configs import GROUPS_MAX, GroupConfigs, GroupConfigsChanged
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.realms import KEPT_PARTITIONS
 from rivven.cluster.metadata.sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.shares import room
@@ -20,7 +21,7 @@ from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant
 
 def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image: MetadataImage) -> None:
     """Raises RivvenError for a decision that its namespace does not allow."""
-    if isinstance(command, CreateTopic | CreatePartitions) and looks_stored(command.name):
+    if isinstance(command, CreateTopic | CreatePartitions | RestoreTopic) and looks_stored(command.name):
         realm = _open_namespace(command.name, image)
         before = image.topics.get(command.name)
         if before is None and image.realms.images[realm].of(Sharing).has_alias(command.name):
@@ -29,7 +30,8 @@ def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image:
             image.realms.check_room(realm, "topics", 0 if before else 1)
             added = reply.partitions - (before.partitions if before else 0)
             image.realms.check_room(realm, "partitions", added)
-            _check_share_of_partitions(tenant_of(realm), added, image)
+            if not isinstance(command, RestoreTopic):  # Kept partitions count there already.
+                _check_share_of_partitions(tenant_of(realm), added, image)
     # Before the first tenant, any text is a group id of the root.
     for event in events if image.realms.last_number else ():
         if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
@@ -46,7 +48,8 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
             nodes * PARTITIONS_TOTAL_MAX * topics.partition_count // max(1, topics.replica_counts.total())
         )
         bound = min(CLUSTER_PARTITIONS_MAX, fitting)
-    if added > room(image.realms.held(tenant, "partitions"), topics.partition_count, bound):
+    held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, KEPT_PARTITIONS)
+    if added > room(held, topics.partition_count, bound):
         raise RivvenError("the tenant has its share of all partitions", ErrorCode.POLICY_VIOLATION)
 
 

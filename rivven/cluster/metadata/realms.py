@@ -107,6 +107,7 @@ _SLOWEST_RATE = 0.000_001
 """Nodes divide by their shares of a rate, which must not round to zero."""
 
 _INTERNAL = "internal topics"
+KEPT_PARTITIONS = "partitions of kept topics"
 _NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
 
 
@@ -439,6 +440,8 @@ class Realms:
             return
         if topic.internal:
             self._add(realm, _INTERNAL, step)
+        elif topic.kept is not None:
+            self._add(realm, KEPT_PARTITIONS, step * topic.partitions)
         else:
             self._add(realm, "topics", step)
             self._add(realm, "partitions", step * topic.partitions)
@@ -626,7 +629,7 @@ class Realms:
         found = self._numbered(command.realm, command.number)
         if isinstance(found, Namespace):
             _check_not_default(found)
-        if self._held[found.name, "topics"] or self._held[found.name, _INTERNAL]:
+        if any(self._held[found.name, count] for count in ("topics", _INTERNAL, KEPT_PARTITIONS)):
             raise InvalidRequest(f"{found.name} still has topics")
         return tuple(map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
 

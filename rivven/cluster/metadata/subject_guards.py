@@ -17,6 +17,8 @@ from rivven.cluster.metadata.subject_records import (
     split_subject,
     topic_of_subject,
 )
+from rivven.cluster.metadata.topics import Topics
+from rivven.protocol.namespaces import local, realm_of
 from rivven.rules.rule import DataRule, MaskField
 
 SEARCHED_CHARACTERS_MAX = 2 << 20
@@ -43,13 +45,25 @@ def check_no_rule_needs(
         if realms.images.get(entry.realm, realms.root()) is image:
             rules += entry.rules
             covering += entry.rules if subject in entry.subjects else ()
-    if covering:
+    if kept := _kept_with(subject, image):
+        reason = f"A mask of the deleted topic {kept} rests on subject '{subject}' until its purge"
+    elif covering:
         reason = f"The rule {covering[0].name} covers subject '{subject}'"
     elif name := _mask_resting_on(registry, subject, set(going), rules):
         reason = f"The mask {name} may rest on a tag or a former name of a field in subject '{subject}'"
     else:
         return
     raise RegistryRefusal(42206, f"{reason}, so it cannot be deleted permanently")
+
+
+def _kept_with(subject: str, image: Any) -> str:
+    """A deleted topic that can be restored, and whose masks would then need the subject."""
+    realms, root = image.realms, image.realms.root()
+    for prefix, topics in root.of(Topics).kept.items():
+        for topic in topics.values() if realms.images.get(realm_of(prefix), root) is image else ():
+            if any(in_context("", each) == subject for each in topic.kept.subjects):
+                return local(topic.known_as)
+    return ""
 
 
 def _mask_resting_on(

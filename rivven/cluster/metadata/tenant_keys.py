@@ -18,7 +18,7 @@ from rivven.protocol.namespaces import realm_of, tenant_of
 def with_tenant_key(command: Any, image: MetadataImage) -> Any:
     """The command as it is to be decided. Raises RivvenError if it uses a key that has another owner."""
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
-        taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics.values())
+        taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:
             raise RivvenError("other topics use this key; name another one", ErrorCode.DUPLICATE_RESOURCE)
     if not image.realms.tenants or not isinstance(command, CreateTopic | AlterTopicConfigs):

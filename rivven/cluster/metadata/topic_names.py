@@ -7,6 +7,7 @@ the same character.
 from __future__ import annotations
 
 import re
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -68,6 +69,15 @@ class TopicNameRule(Struct, frozen=True):
 
 
 ANY_NAME = TopicNameRule()
+
+
+def kept_name(name: str, topic_id: UUID) -> str:
+    """The stored name of a deleted topic during its grace period. No client can create such a topic."""
+    return f"{name}~{topic_id.hex}"
+
+
+def is_kept(stored: str) -> bool:
+    return "~" in stored
 
 
 def collision_key(name: str) -> str:

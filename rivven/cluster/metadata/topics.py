@@ -24,6 +24,8 @@ from rivven.cluster.metadata.commands import (
     CreatePartitions,
     CreateTopic,
     DeleteTopic,
+    PurgeTopic,
+    RestoreTopic,
 )
 from rivven.cluster.metadata.config_changes import (
     altered_broker_configs,
@@ -32,7 +34,7 @@ from rivven.cluster.metadata.config_changes import (
     checked_topic_configs,
     parsed_topic_value,
 )
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
 from rivven.cluster.metadata.rows import PartitionRow, RowRules, first_row, pack_rows, unpack_rows
 from rivven.cluster.metadata.topic_names import (
@@ -66,6 +68,26 @@ NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""
 
 
+class KeptTopic(Struct, frozen=True, omit_defaults=True):
+    """What is known of a deleted topic during its grace period (ADR 0031)."""
+
+    name: str
+    """Its stored name before the deletion."""
+    deleted_ms: int
+    until_ms: int
+    masks: tuple[tuple[str, str], ...] = ()
+    """The name and the digest of each mask on read that covered it."""
+    subjects: tuple[str, ...] = ()
+    """Those that its masks rested on."""
+
+
+class FormerName(Struct, frozen=True):
+    """Offsets and open transactions name topics, so they may still use this name."""
+
+    name: str
+    until_ms: int
+
+
 class Topic(Struct, frozen=True):
     """One topic. `version` changes whenever anything about it does; `configs` are its own settings only."""
 
@@ -77,10 +99,18 @@ class Topic(Struct, frozen=True):
     version: int
     rows: tuple[PartitionRow, ...] = ()
     """One for each partition in a cluster, and none on a single node."""
+    kept: KeptTopic | None = None
+    """Set while the topic is deleted but can be restored. Its `name` is then a `kept_name`."""
+    former: tuple[FormerName, ...] = ()
+
+    @property
+    def known_as(self) -> str:
+        """The stored name that its users know."""
+        return self.name if self.kept is None else self.kept.name
 
 
 class TopicsView(Struct, frozen=True):
-    """A snapshot of the topics, which later changes do not affect."""
+    """A snapshot of the topics that clients see, which later changes do not affect."""
 
     topics: Mapping[str, Topic]
     topics_by_id: Mapping[UUID, Topic]
@@ -100,6 +130,15 @@ class TopicDeleted(Struct, frozen=True):
     """A topic was deleted. Its id is never reused."""
 
     topic_id: UUID
+
+
+class TopicRenamed(Struct, frozen=True):
+    """A topic was deleted and is kept, or was restored if `kept` is None."""
+
+    topic_id: UUID
+    name: str
+    former: tuple[FormerName, ...]
+    kept: KeptTopic | None = None
 
 
 class PartitionsAdded(Struct, frozen=True):
@@ -123,7 +162,7 @@ class Placed(Struct, frozen=True):
     rows: tuple[tuple[int, PartitionRow], ...]
 
 
-TopicEvent = TopicCreated | TopicDeleted | PartitionsAdded | TopicConfigsChanged | Placed
+TopicEvent = TopicCreated | TopicDeleted | TopicRenamed | PartitionsAdded | TopicConfigsChanged | Placed
 
 
 class BrokerConfigsChanged(Struct, frozen=True):
@@ -154,7 +193,10 @@ def _placed_of(document: Mapping[str, Any]) -> Placed:
 
 
 class Topics:
-    """The family of topics, with their partition counts and their own settings."""
+    """The family of topics, with their partition counts and their own settings.
+
+    `by_name` has the topics that clients see. `by_id` and the counts also have the kept ones.
+    """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -183,6 +225,7 @@ class Topics:
             lambda event: {"id": event.topic_id.hex},
             lambda document: TopicDeleted(UUID(document["id"])),
         ),
+        struct_codec(TopicRenamed, "topic-renamed", "topic_id"),
         EventCodec(
             PartitionsAdded,
             "partitions",
@@ -205,12 +248,18 @@ class Topics:
             _placed_of,
         ),
     )
-    commands: ClassVar[tuple[type, ...]] = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs)
+    commands: ClassVar[tuple[type, ...]] = (
+        *(CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs),
+        *(RestoreTopic, PurgeTopic),  # `kept_topics` decides these.
+    )
 
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, Topic] = {}
         self.by_id: dict[UUID, Topic] = {}
+        self.kept: dict[str, dict[str, Topic]] = {}
+        """By the prefix of their namespace, and then by their `kept_name`."""
+        self.by_former_name: dict[str, set[UUID]] = {}
         self._topics_view: TopicsView | None = None
         self.partition_count = 0
         self.replica_counts: Counter[int] = Counter()
@@ -230,11 +279,28 @@ class Topics:
                 self._by_prefix.setdefault(prefix_of(name), {})[name] = topic
         return self._by_prefix.get(prefix, {})
 
+    def kept_in(self, prefix: str) -> Mapping[str, Topic]:
+        return self.kept.get(prefix, {})
+
+    def find(self, stored: str) -> Topic | None:
+        """A topic that clients see, or a kept one by its `kept_name`."""
+        return self.by_name.get(stored) or self.kept_in(prefix_of(stored)).get(stored)
+
+    def formerly(self, stored: str) -> list[tuple[int, Topic]]:
+        """The topics that have lost this name by a deletion, each with the time, the earliest first."""
+        topics = (self.by_id[topic_id] for topic_id in self.by_former_name.get(stored, ()))
+        found = ((each.until_ms, topic) for topic in topics for each in topic.former if each.name == stored)
+        return sorted(found, key=lambda pair: pair[0])
+
     def view(self) -> TopicsView:
         """The topics as they are now, for an answer that takes more than one turn of the loop; copied once
         after each change."""
         if self._topics_view is None:
-            self._topics_view = TopicsView(self.by_name.copy(), self.by_id.copy())
+            by_id = self.by_id.copy()
+            for topics in self.kept.values():
+                for topic in topics.values():
+                    del by_id[topic.topic_id]
+            self._topics_view = TopicsView(self.by_name.copy(), by_id)
         return self._topics_view
 
     def name_in_the_way(self, name: str) -> str | None:
@@ -266,16 +332,17 @@ class Topics:
                 self.partition_count += partitions
             case TopicDeleted(topic_id):
                 topic = self.by_id.pop(topic_id)
-                self._topics_view = None
-                del self.by_name[topic.name]
-                if self._by_prefix is not None:
-                    prefix = prefix_of(topic.name)
-                    del self._by_prefix[prefix][topic.name]
-                    if not self._by_prefix[prefix]:
-                        del self._by_prefix[prefix]
-                del self._collisions[collision_key(topic.name)]
+                self._drop_names(topic)
                 self.partition_count -= topic.partitions
                 self._count(topic.rows, -1)
+            case TopicRenamed(topic_id, name, former, kept):
+                topic = self.by_id[topic_id]
+                self._drop_names(topic)
+                self._put(replace(topic, name=name, former=former, kept=kept, version=version))
+                if kept is None:
+                    self._collisions[collision_key(name)] = name
+                for each in former:
+                    self.by_former_name.setdefault(each.name, set()).add(topic_id)
             case Placed(topic_id, changed):
                 topic = self.by_id[topic_id]
                 rows = list(topic.rows)
@@ -302,13 +369,30 @@ class Topics:
 
     def _put(self, topic: Topic) -> None:
         self._topics_view = None
-        self.by_name[topic.name] = topic
         self.by_id[topic.topic_id] = topic
+        if topic.kept is not None:
+            self.kept.setdefault(prefix_of(topic.name), {})[topic.name] = topic
+            return
+        self.by_name[topic.name] = topic
         if self._by_prefix is not None:
             self._by_prefix.setdefault(prefix_of(topic.name), {})[topic.name] = topic
 
+    def _drop_names(self, topic: Topic) -> None:
+        self._topics_view = None
+        if topic.kept is None:
+            del self.by_name[topic.name], self._collisions[collision_key(topic.name)]
+        if (index := self._by_prefix if topic.kept is None else self.kept) is not None:
+            prefix = prefix_of(topic.name)
+            del index[prefix][topic.name]
+            if not index[prefix]:
+                del index[prefix]
+        for name in {each.name for each in topic.former}:
+            self.by_former_name[name].remove(topic.topic_id)
+            if not self.by_former_name[name]:
+                del self.by_former_name[name]
+
     def events(self) -> Iterator[Any]:
-        return (event for topic in list(self.by_name.values()) for event in _creation(topic))
+        return (event for topic in list(self.by_id.values()) for event in creation(topic))
 
 
 class BrokerConfigs:
@@ -330,7 +414,7 @@ class BrokerConfigs:
         self.by_scope: dict[str, Mapping[str, str]] = {}
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
-        topic_configs = (topic.configs for topic in image.of(Topics).by_name.values())
+        topic_configs = (topic.configs for topic in image.of(Topics).by_id.values())
         configs = altered_broker_configs(
             self.by_scope, command, image.broker, topic_configs, image.of(Nodes).by_id
         )
@@ -358,9 +442,11 @@ def rules_of(image: Image, configs: Mapping[str, str]) -> RowRules:
     return RowRules(nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable, beside)
 
 
-def _creation(topic: Topic) -> tuple[Any, ...]:
+def creation(topic: Topic) -> tuple[Any, ...]:
+    """The events that make the topic as it is."""
     created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
-    return (created, *_placed(topic, 0))
+    renamed = [TopicRenamed(topic.topic_id, topic.name, topic.former, topic.kept)] if topic.former else []
+    return (created, *renamed, *_placed(topic, 0))
 
 
 def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
@@ -390,7 +476,7 @@ def _create_topic(
     defaults: Mapping[str, str],
 ) -> Decided:
     """See `CreateTopic`. `defaults` are the broker's defaults of topic settings."""
-    _check_name(topics, command)
+    check_name(topics, command.name, internal=command.internal)
     configs = _own_configs(command.configs, defaults)
     _check_nodes(image, configs, NO_CONFIGS)
     partitions = _partition_count(command, image, default_partitions)
@@ -401,7 +487,7 @@ def _create_topic(
         factor = configured
     rows = _new_rows(image, configs, partitions, factor, assigned)
     topic = Topic(command.name, command.topic_id, partitions, configs, command.internal, 0, rows)
-    return (() if command.validate_only else _creation(topic)), topic
+    return (() if command.validate_only else creation(topic)), topic
 
 
 def _new_rows(
@@ -427,7 +513,7 @@ def _new_rows(
 
 def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
     topic = topics.by_id.get(command.topic_id)
-    if topic is None:
+    if topic is None or (topic.kept is not None and command.grace_ms):
         raise RivvenError("there is no topic with this id", ErrorCode.UNKNOWN_TOPIC_ID)
     if topic.internal:
         raise RivvenError("the broker's own topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION)
@@ -479,10 +565,10 @@ def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, 
                 raise InvalidConfig(f"{ENCRYPTED}: switch storage.encryption on at node {node.node_id} first")
 
 
-def _check_name(topics: Topics, command: CreateTopic) -> None:
-    name = command.name
+def check_name(topics: Topics, name: str, *, internal: bool = False) -> None:
+    """Raises RivvenError unless the name is legal and free."""
     problem = name_problem(name)
-    if problem is None and local(name) in RESERVED_TOPICS and not command.internal:
+    if problem is None and local(name) in RESERVED_TOPICS and not internal:
         if name in topics.by_name:
             raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
         problem = "the name is reserved for the broker"

@@ -93,7 +93,7 @@ class CopyRates:
         if version == self._counted[0] or now - self._counted[1] < RECOUNT_SECONDS:
             return
         self._counted, self._leaders = (version, now), defaultdict(set)
-        for topic in image.topics.values():
+        for topic in image.topics_by_id.values():
             for index, row in enumerate(topic.rows):
                 if len(row.synced) < len(row.replicas) and row.leader != NO_LEADER:
                     for follower in without(row.replicas, row.synced):

@@ -60,7 +60,7 @@ def write_assignment(
             topic=translation.local_topic(topic.name), partitions=sorted(indexes)
         )
         for topic_id, indexes in partitions.items()
-        if (topic := image.topics_by_id.get(topic_id)) and translation.knows(topic.name)
+        if (topic := image.topics_by_id.get(topic_id)) and not topic.kept and translation.knows(topic.name)
     ]
     assignment = ConsumerProtocolAssignment(assigned_partitions=topics, user_data=b"")
     return bytes(2) + write_data("ConsumerProtocolAssignment", 0, assignment)

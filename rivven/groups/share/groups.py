@@ -64,7 +64,7 @@ class ShareGroup(Struct):
         for (topic_id, index), window in self.windows.items():
             topics.setdefault(topic_id, {})[index] = window
         for topic_id, windows in topics.items():
-            if topic := image.topics_by_id.get(topic_id):
+            if (topic := image.topics_by_id.get(topic_id)) and not topic.kept:
                 yield topic.name, {index: delivery.current(each, terms) for index, each in windows.items()}
 
     def events(self) -> list[ShareStored]:

@@ -183,11 +183,7 @@ class AuthzRoutes:
         self._realms = realms
 
     def _explainer(self, call: AdminRequest) -> Explainer:
-        realm = call.realm
-        if realm is None:
-            return self._root
-        walled = partial(_walled, realm)
-        return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
+        return explainer_for(call, self._root)
 
     def _question(self, call: AdminRequest, action: str, resource: str) -> tuple[AdminRequest, list[Action]]:
         """The request as it is in the realm that decides the question, and the question's operations."""
@@ -316,6 +312,13 @@ class AuthzRoutes:
         except WordError as error:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
             raise Problem(422, str(error)) from None
+
+
+def explainer_for(call: AdminRequest, of_root: Explainer) -> Explainer:
+    if (realm := call.realm) is None:
+        return of_root
+    walled = partial(_walled, realm)
+    return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
 
 
 def routes(explainer: Explainer, realms: LiveRealms) -> list[Route]:

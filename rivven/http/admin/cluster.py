@@ -181,8 +181,10 @@ class _Changes:
             await self._catch_up()
             disks = await self._membership.disks()
         image = self._metadata.image
-        planning = plan_rebalance(image.nodes, list(image.topics.values()), disks)
-        await require_on_topics(call, list(image.topics), Operation.DESCRIBE)
+        planning = plan_rebalance(image.nodes, list(image.topics_by_id.values()), disks)
+        await require_on_topics(
+            call, [each.known_as for each in image.topics_by_id.values()], Operation.DESCRIBE
+        )
         moves = await this_turn().through(planning)
         # These stand beside the items, because a client may send an item as it is to an older node.
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
@@ -233,7 +235,7 @@ class _Changes:
         elif unclean:
             raise InvalidRequest("an unclean election needs the name of a topic")
         await self._catch_up()
-        topics = list(self._metadata.image.topics.values()) if name is None else [self._topic(name)]
+        topics = list(self._metadata.image.topics_by_id.values()) if name is None else [self._topic(name)]
         due, errors = [], []
         async for (topic,) in turn.slices(topics, 1):
             due += [
@@ -246,9 +248,10 @@ class _Changes:
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
 
     def _topic(self, name: str) -> Topic:
-        if name not in self._metadata.image.topics:
+        """A node that drains has to give up its replicas of kept topics too."""
+        if (topic := self._metadata.image.find_topic(name)) is None:
             raise not_found(f"there is no topic {name}")
-        return self._metadata.image.topics[name]
+        return topic
 
 
 async def _listed(moves: Sequence[Move], head: dict[str, Any]) -> Raw:

@@ -159,7 +159,7 @@ class _Survey:
         self._nodes, self._alive, self._draining = image.nodes.by_id, image.nodes.alive, image.nodes.draining
         self._machines = image.nodes.machines(self._alive - self._draining)
         self._down = frozenset(self._nodes) - self._alive
-        self._topics = list(image.topics.values())
+        self._topics = list(image.topics_by_id.values())
         self._copies = image.of(Topics).replica_counts.copy()
         self._leads = Counter[int]()
         self._stranded = Counter[int]()

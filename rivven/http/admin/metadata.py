@@ -93,7 +93,11 @@ def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[Ro
         image = metadata.image
         events = [image.of(family).events() for family in _SHOWN_FAMILIES]
         names = {topic.topic_id: name for name, topic in image.topics.items()}
-        return await answer(call, feed().index, names, events)
+        shown = (
+            (each for each in some if not isinstance(each, topics.TopicEvent) or each.topic_id in names)
+            for some in events
+        )
+        return await answer(call, feed().index, names, shown)
 
     async def changes(call: AdminRequest) -> Raw:
         _require_on_cluster(call)

@@ -31,7 +31,7 @@ from rivven.http.console.nodes import ConsoleNodes
 from rivven.identity.token_service import may_manage_tokens
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
-_FOLDERS = ("/v1/authz", "/v1/roles", "/v1/tokens", "/v1/users")
+_FOLDERS = ("/v1/authz", "/v1/deleted-topics", "/v1/roles", "/v1/tokens", "/v1/users")
 _READINGS = (
     *("/v1/bridges", "/v1/bridges/{name}", "/v1/cluster"),
     *("/v1/keys", "/v1/keys/topics", "/v1/listeners", "/v1/sources", "/v1/transforms"),
@@ -88,6 +88,7 @@ def console_routes(
             may=may,
             may_in_tenant=_in_tenant(call),
             creates_topics=creates or Operation.CREATE.name in may,
+            grace_ms=services.metadata.static_broker_values["delete.topic.grace.ms"],
             manages_tokens=may_manage_tokens(call.subject, call.identity.credential),
             kinds=_TABLES if call.realm is None else [],
             node=nodes.node_id,

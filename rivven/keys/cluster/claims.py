@@ -35,7 +35,7 @@ class KeyClaims:
 
     async def renew(self) -> None:
         """Claim the KEKs that are in use, and those that the settings of topics lead to."""
-        topics = self._metadata.image.topics.values()
+        topics = self._metadata.image.topics_by_id.values()
         names = {"", *(topic.configs.get(KEY_SETTING, "") for topic in topics)}
         used = {"", *(stored.key_name for stored in self._topic_keys.stored().values())}
         found = {}

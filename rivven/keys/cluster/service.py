@@ -31,6 +31,7 @@ from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import CertificateEntry, KeyOperationRefused, Rewrapped, RewriteProgress, Rotated
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.secrets import Entropy
+from rivven.keys.topic_shredding import without_keys
 
 T = TypeVar("T")
 
@@ -117,7 +118,7 @@ class ClusterKeys:
 
         Keyrings are separate, but at a key service one name may give all nodes the same KEK.
         """
-        topics = self._metadata.image.topics.values()
+        topics = self._metadata.image.topics_by_id.values()
         if (
             self._claims.has_keyring
             or not name
@@ -203,17 +204,20 @@ class ClusterKeys:
     # -- erasing ---------------------------------------------------------------------------------------------
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        found = self._local.shredding.erasable(topic)
-        order = KeyOrder(self._new_id(), "shred", topic, found.topic_id, principal, accept_plaintext)
-        await self._metadata.submit(GiveOrder(order, validate_only=True))
-        have_keys = await self._ask("may-shred", bool, topic)
-        if not any(have_keys.values()) and not self._metadata.topic_config(found).encryption_enabled:
-            raise KeyOperationRefused(
-                f"{topic} has no keys, so nothing can be destroyed: delete it with rivven topic delete"
+        orders = []
+        for found in self._local.shredding.erasables(topic):
+            order = KeyOrder(
+                self._new_id(), "shred", found.known_as, found.topic_id, principal, accept_plaintext
             )
-        await self._metadata.submit(GiveOrder(order))
+            await self._metadata.submit(GiveOrder(order, validate_only=True))
+            have_keys = await self._ask("may-shred", bool, found.name)
+            if not any(have_keys.values()) and not self._metadata.topic_config(found).encryption_enabled:
+                raise without_keys(found)
+            orders.append(order)
+        for order in orders:
+            await self._metadata.submit(GiveOrder(order))
         await self._ask("work", object)
-        return await self.certificate(order.id)
+        return await self.certificate(orders[-1].id)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
         problems = await self._ask("problems", dict[str, str])

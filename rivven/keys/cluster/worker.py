@@ -142,8 +142,8 @@ class OrderWorker:
                 return await self._local.rewrap()
             case "rotate-signing":
                 return await self._local.rotate_signing(order.name)
-        topic = self._metadata.image.topics.get(order.name)
-        if topic is not None and topic.topic_id == order.topic_id:
+        assert order.topic_id is not None
+        if (topic := self._metadata.image.topics_by_id.get(order.topic_id)) is not None:
             await self._replicas.ensure(topic)
             if not self._replicas.partitions_of(topic.name) and self._topic_keys.newest(topic.topic_id):
                 # A replica that returns must not get the old key.

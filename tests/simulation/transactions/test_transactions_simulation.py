@@ -41,7 +41,7 @@ async def serve_late_calls(self, peer, body, serve=Markers._serve):
     return await serve(self, peer, body)
 
 
-def write_in_any_epoch(self, ended, topic, index, _epoch, write=Markers.write):
+def write_in_any_epoch(self, ended, topic, index, _epoch, _topic_id, write=Markers.write):
     return write(self, ended, topic, index)
 
 

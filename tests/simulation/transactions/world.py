@@ -12,6 +12,7 @@ from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
+from uuid import NAMESPACE_OID, uuid5
 
 from rivven.cluster.links import Call, Unanswered
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
@@ -51,7 +52,7 @@ class Leader(Partition):
         log = SimpleNamespace(producers=Producers(999), leader_epoch=epoch, online=True, usable=lambda: log)
         log.offline_reason = None
         log.acknowledgeable_end = log.log_start_offset = log.log_end_offset = log.written_end = 0
-        super().__init__(topic, None, 0, log)
+        super().__init__(topic, uuid5(NAMESPACE_OID, topic), 0, log)
         self.world, self.leader, self.batches = world, node, []
         for batch in batches:
             self.store(batch)
@@ -101,7 +102,10 @@ class Node:
         self.world, self.node_id, self.epoch = world, node_id, next(world.numbers)
         self.tasks, self.handlers, self.on_role, self.alive = Tasks(), {}, [], True
         self.image = SimpleNamespace(
-            topics={}, nodes=SimpleNamespace(level=2), realms=SimpleNamespace(last_number=0)
+            topics={},
+            formerly=lambda _name: [],
+            nodes=SimpleNamespace(level=2),
+            realms=SimpleNamespace(last_number=0),
         )
         self.static_broker_values = defaultdict(lambda: 10**9)
         self.groups = GroupCoordinator(1, None, GroupSettings(), world, self.tasks, bool)
@@ -115,7 +119,9 @@ class Node:
             old = self.partitions_of(name)
             if old == [new] or not self.alive:
                 continue
-            self.image.topics[name] = SimpleNamespace(partitions=1, rows=[new])
+            self.image.topics[name] = SimpleNamespace(
+                name=name, topic_id=new.topic_id, partitions=1, rows=[new]
+            )
             for partition in old:
                 partition.resign()
             for partition in old + self.partitions_of(name):
@@ -128,7 +134,7 @@ class Node:
     def is_mirror(self, _name):
         return False
 
-    def leader(self, name, _index=0):
+    def leader(self, name, _index=0, kept=False):
         if not self.partitions_of(name):
             raise NotLeaderOrFollower
         return self.partitions_of(name)[0]

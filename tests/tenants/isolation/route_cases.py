@@ -175,6 +175,9 @@ CASES = {
     "GET /v1/rules/findings": {},
     "GET /v1/rules/scan/{topic}": {},
     "GET /v1/topics/{topic}/tiers": {},
+    "GET /v1/deleted-topics": {},
+    "POST /v1/deleted-topics/{topic}/restore": {"id": None},
+    "POST /v1/deleted-topics/{topic}/purge": {"id": None},
     "POST /v1/rules/rollback": {"revision": 1, "in_force": None, "lift": ["{name}"]},
     "GET /v1/wasm/key": {},
     "GET /v1/wasm/vendors": {},
@@ -248,6 +251,9 @@ CASES = {
 
 NEED_ANOTHER_CREDENTIAL = {"POST /v1/tenants/{tenant}/initialize": "an invitation"}
 """These are sent too, but they must refuse a tenant's password. Their own tests show that they succeed."""
+
+NEED_A_GRACE_PERIOD = {f"POST /v1/deleted-topics/{{topic}}/{verb}" for verb in ("restore", "purge")}
+"""These find nothing here. tests/conformance/test_deleted_topics.py has neighbours with kept topics."""
 
 TRAILS = {
     "GET /console/api/history",

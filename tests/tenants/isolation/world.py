@@ -23,7 +23,7 @@ from tests.shipped.waiting import until
 from tests.tenants.isolation import kafka, routes
 from tests.tenants.isolation.aims import CANARY, GUESSED, SHARED, Ids, betrayals
 from tests.tenants.isolation.party import Party
-from tests.tenants.isolation.route_cases import NEED_ANOTHER_CREDENTIAL
+from tests.tenants.isolation.route_cases import NEED_A_GRACE_PERIOD, NEED_ANOTHER_CREDENTIAL
 from tests.tenants.isolation.sweep import Neighbour, Seen, Sweep
 
 PLAIN = "sasl_plaintext"
@@ -230,7 +230,7 @@ def never_succeeded(alone):
         key.name for key in APIS.keys() - kafka.OPERATORS_APIS - {K.SASL_HANDSHAKE, K.SASL_AUTHENTICATE}
     }
     wanted |= {route.key for route in routes.catalogue() if not route.operators}
-    wanted -= NEED_ANOTHER_CREDENTIAL.keys()
+    wanted -= NEED_ANOTHER_CREDENTIAL.keys() | NEED_A_GRACE_PERIOD
     wanted -= {seen.what for seen in alone if seen.succeeded}
     return {what: [seen.text[:200] for seen in alone if seen.what == what][-1:] for what in sorted(wanted)}
 

@@ -37,6 +37,7 @@ class View:
     version: int = 1
     topic_id: UUID = field(default_factory=uuid4)
     rows: tuple[PartitionRow, ...] = ()
+    kept: None = None
 
 
 @dataclass

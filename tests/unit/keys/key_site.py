@@ -11,6 +11,7 @@ from uuid import UUID
 
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable
+from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
 from rivven.keys.erasure_files import ErasureFiles
@@ -103,7 +104,7 @@ class Site:
         self.world = World()
         self.world.clock.ms = 1_000 * DAY_MS
         topics = {
-            name: SimpleNamespace(name=name, topic_id=topic_id, internal=name.startswith("__"))
+            name: Topic(name, topic_id, 1, {}, name.startswith("__"), 0)
             for name, topic_id in (("orders", ORDERS), ("logs", LOGS), ("__own", UUID(int=3)))
         }
         self.image = SimpleNamespace(
@@ -111,6 +112,8 @@ class Site:
             topics=topics,
             topics_by_id={topic.topic_id: topic for topic in topics.values()},
             cluster_id="c",
+            formerly=lambda _name: [],
+            find_topic=lambda name: self.image.topics.get(name),
         )
         self.topics = Topics(self.image)
         self.trail = Trail()

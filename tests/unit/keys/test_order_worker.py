@@ -14,7 +14,7 @@ async def carry_out(keys, copies) -> list[str]:
     orders, rewritten = KeyOrders(), []
     orders.apply(KeyOrder("id", "reencrypt", "orders", TOPIC, members=(1,)), 1)
     topic = SimpleNamespace(name="orders", topic_id=TOPIC)
-    image = SimpleNamespace(topics={"orders": topic}, of=lambda _: orders)
+    image = SimpleNamespace(topics_by_id={TOPIC: topic}, of=lambda _: orders)
 
     async def reencrypt(name):
         rewritten.append(name)

@@ -1,6 +1,6 @@
 import { get, path, send } from "../api.js";
 import { button, figures, h, heading, href, link, notice, toast } from "../elements.js";
-import { count, counted, messageCount, rate, retention, size } from "../format.js";
+import { count, counted, duration, messageCount, rate, retention, size } from "../format.js";
 import { ask, choice, field, show, showField } from "../forms.js";
 import { list, slice, view } from "../views.js";
 import { groupList } from "./groups.js";
@@ -15,11 +15,11 @@ function refused(topic, action, text) {
   return notice("warn", text, " ", link("Why?", "denials", { action, resource: `topic:${topic.name}` }));
 }
 
-async function remove({ name }, route) {
+async function remove({ name }, route, graceMs) {
   const reading = (await get("/groups", { topic: name }).catch(() => null))?.items.filter(({ readers }) => readers) ?? [];
   const content = [
     reading.length > 0 && notice("warn", `It is being read by ${reading.slice(0, 5).map(({ name }) => name).join(", ")}.`),
-    h("p", {}, "All its messages are deleted. This cannot be undone."),
+    h("p", {}, graceMs ? `It can be restored for ${duration(graceMs)}, unless a disk fills.` : "All its messages are deleted. This cannot be undone."),
     field("Type the topic's name", "name", { required: true, pattern: name.replaceAll(".", "\\.") }),
   ];
   return ask(`Delete ${name}?`, content, "Delete", () => send("DELETE", route).then(() => (location.hash = href("topics"))), "danger");
@@ -86,7 +86,7 @@ export default async function topic(page) {
   return [
     heading(name, `${counted(topic.partitions, "partition")}, ${counted(topic.copies, "replica")} of each`,
       write && button("Produce", () => write(), "primary"),
-      may("DELETE") && [button("Delete messages", changing(() => trim(topic, route))), button("Delete topic", () => remove(topic, route))]),
+      may("DELETE") && [button("Delete messages", changing(() => trim(topic, route))), button("Delete topic", () => remove(topic, route, page.me.grace_ms))]),
     summary,
     h("nav.tabs", { "aria-label": "Topic" }, Object.keys(tabs).map(tabLink)),
     tabs[current](),

@@ -1,7 +1,7 @@
-import { get, Problem, send } from "../api.js";
-import { badges, button, h, heading, href, link } from "../elements.js";
+import { get, path, Problem, send } from "../api.js";
+import { badges, button, h, heading, href, link, section, when } from "../elements.js";
 import { count, lines, messageCount, rate, retention, size } from "../format.js";
-import { ask, checkbox, choice, field, filters, searchField } from "../forms.js";
+import { ask, checkbox, choice, confirm, field, filters, searchField } from "../forms.js";
 import { list } from "../views.js";
 import { withUnit } from "./settings.js";
 
@@ -38,6 +38,26 @@ function create() {
   }, "primary", "wide");
 }
 
+const restore = ({ topic, id }) =>
+  ask(`Restore ${topic}?`, field("Name", "name", { required: true, value: topic }), "Restore", async ({ name }) => {
+    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name });
+    location.hash = href("topic", { name });
+  });
+
+const purge = ({ topic, id }) =>
+  confirm(`Purge ${topic}?`, "It cannot be restored afterwards.", "Purge", () => send("POST", path`/v1/deleted-topics/${topic}/purge`, { id }));
+
+function deleted() {
+  const rows = list((part) => get("/v1/deleted-topics", part), [
+    ["Topic", ({ topic }) => topic],
+    ["Partitions", ({ partitions }) => count(partitions), "number"],
+    ["Deleted", ({ deleted_ms }) => when(deleted_ms)],
+    ["Purged", ({ until_ms }) => when(until_ms)],
+    ["", (each) => [button("Restore", () => restore(each)), rows.button("Purge", () => purge(each))]],
+  ], "No deleted topics can be restored.");
+  return section("Deleted topics", rows);
+}
+
 const ownSettings = ({ settings }) => (settings ?? []).filter(({ own }) => own).map((each) => `${each.name}=${withUnit(each) ?? each.value}`);
 
 export default function topics(page) {
@@ -55,5 +75,6 @@ export default function topics(page) {
     heading("Topics", "Open a topic to read or produce messages.", page.me.creates_topics && button("New topic", create, "primary")),
     filters(page, rows, searchField(page, "Part of a name"), checkbox("Internal topics", "internal", page.query.internal)),
     rows,
+    page.me.grace_ms > 0 && deleted(),
   ];
 }

@@ -1,0 +1,196 @@
+"""Decides about deleted topics during their grace period: keeping, restoring and purging (ADR 0031). Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from msgspec import json
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.bridges import MirrorDropped
+from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
+from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.family import Decided, Image
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mark_endings import ended_marks
+from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
+from rivven.cluster.metadata.realms import KEPT_PARTITIONS, RealmEvent
+from rivven.cluster.metadata.sharing import ExportDropped, Sharing
+from rivven.cluster.metadata.subject_records import in_context
+from rivven.cluster.metadata.subjects import Subjects
+from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topics import (
+    CLUSTER_PARTITIONS_MAX,
+    PARTITIONS_TOTAL_MAX,
+    FormerName,
+    KeptTopic,
+    Topic,
+    TopicDeleted,
+    TopicRenamed,
+    Topics,
+    check_name,
+)
+from rivven.errors import ErrorCode, RivvenError
+from rivven.protocol.namespaces import local, prefix_of, realm_of, tenant_of
+from rivven.rules.lifting import lifted_masks
+from rivven.rules.rule import DataRule, MaskField
+
+FORMER_NAMES_MAX = 8
+"""The deletions of one topic that are remembered."""
+
+KEPT_PER_QUOTA = 10
+"""A tenant or namespace keeps this many times its quota of partitions, or else of topics."""
+
+CROWDED = 0.9
+"""Beyond this part of a limit on partitions, kept topics make room for new ones."""
+
+_SUFFIXES = ("-value", "-key")
+
+
+def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImage, now_ms: int) -> Decided:
+    if isinstance(command, DeleteTopic):
+        return _keep(command, image, now_ms)
+    topic = image.topics_by_id.get(command.topic_id)
+    if topic is None or topic.kept is None or topic.kept.deleted_ms != command.deleted_ms:
+        raise RivvenError("this deleted topic is not kept any more", ErrorCode.RESOURCE_NOT_FOUND)
+    if isinstance(command, PurgeTopic):
+        return (TopicDeleted(topic.topic_id),), None
+    name = command.name
+    if prefix_of(name) != prefix_of(topic.name):
+        raise RivvenError("a topic is restored in its own namespace", ErrorCode.INVALID_TOPIC_EXCEPTION)
+    if name != topic.kept.name and (problem := image.topic_names.problem(name)):
+        raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
+    check_name(image.of(Topics), name)
+    _check_masks(topic, topic.kept, name, image)
+    return (TopicRenamed(topic.topic_id, name, topic.former),), replace(topic, name=name, kept=None)
+
+
+def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
+    deleted, topic = image.of(Topics).decide(command, image, now_ms)
+    image.nodes.require_level(KEPT_TOPICS_LEVEL, "deletions with delete.topic.grace.ms")
+    # The deletions of one name keep their order, whatever the clocks of two controllers say.
+    deleted_ms = max([now_ms, *(at + 1 for at, _ in image.formerly(topic.name))])
+    masks = _on_read(image.own_rules_covering(topic.name))
+    subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
+    subjects += [subject for rule in masks for subject in _config(rule).subjects]
+    kept = KeptTopic(
+        topic.name,
+        deleted_ms,
+        deleted_ms + command.grace_ms,
+        tuple((rule.name, _digest(rule)) for rule in masks),
+        tuple(dict.fromkeys(subjects)),
+    )
+    former = (*topic.former, FormerName(topic.name, deleted_ms))[-FORMER_NAMES_MAX:]
+    renamed = TopicRenamed(topic.topic_id, kept_name(topic.name, topic.topic_id), former, kept)
+    return (*ended_marks(deleted, image), *_ended_sharing(topic, image), renamed), topic
+
+
+def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:
+    """Nobody could withdraw an export of a kept topic. What a mirror has inherited stays with it."""
+    if topic.topic_id in image.mirrors:
+        yield MirrorDropped(topic.topic_id)
+    if realm := realm_of(topic.name):
+        exports = image.realms.images[realm].of(Sharing).exports
+        yield from (RealmEvent(realm, ExportDropped(*key)) for key in exports if key[0] == topic.topic_id)
+
+
+# -- masks -------------------------------------------------------------------------------------------------
+
+
+def _on_read(rules: Iterable[DataRule]) -> list[DataRule]:
+    """Only these hide anything of the stored records."""
+    return [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
+
+
+def _config(mask: DataRule) -> MaskField:
+    assert isinstance(mask.config, MaskField)
+    return mask.config
+
+
+def _digest(rule: DataRule) -> str:
+    return hashlib.sha256(json.encode(rule.config, order="sorted")).hexdigest()[:32]
+
+
+def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage) -> None:
+    """The masks of the old name, at the deletion and now, must hide no less under `name`."""
+    owner: Image = image.realms.images.get(realm_of(name), image)
+    old, new = local(kept.name), local(name)
+    after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
+    before = _on_read(image.own_rules_covering(kept.name))
+    for rule_name, digest in kept.masks:
+        history = (rule for each in reversed(owner.of(DataRules).revisions) for rule in each.rules)
+        same = (rule for rule in history if rule.name == rule_name and _digest(rule) == digest)
+        if (found := next(same, None)) is None:
+            raise _refused(f"the mask {rule_name} covered {old} at its deletion; put it back as it was first")
+        before.append(found)
+    for rule in before:
+        if rule.name not in after:
+            raise _refused(f"the mask {rule.name} covered {old}; make it cover {new} first")
+        for lifted in lifted_masks([replace(rule, topics=(new,))], [after[rule.name]]):
+            raise _refused(f"the mask {rule.name} hides less than at the deletion: {lifted.shows}")
+    inherited = image.inherited.get(topic.topic_id)
+    masks = [*(after[rule.name] for rule in before), *_on_read(inherited.rules if inherited else ())]
+    registry = owner.of(Subjects)
+    for rule in masks:
+        for suffix in _SUFFIXES:
+            # A mask takes tags and former names of fields from the subjects that are named after the topic.
+            named = [each for each in _config(rule).subjects if each.endswith("-key") == (suffix == "-key")]
+            had, has = (
+                {
+                    key
+                    for subject in (own + suffix, *named)
+                    for key in registry.ids_of(in_context("", subject))
+                }
+                for own in (old, new)
+            )
+            if had != has:
+                raise _refused(
+                    f"the mask {rule.name} rests on the schemas of {old}{suffix}, and {new}{suffix} has"
+                    " others; register the same ones, or name both subjects in the mask"
+                )
+
+
+def _refused(reason: str) -> RivvenError:
+    return RivvenError(reason, ErrorCode.POLICY_VIOLATION)
+
+
+# -- bounds ------------------------------------------------------------------------------------------------
+
+
+def oldest_first(image: MetadataImage) -> list[tuple[Topic, KeptTopic]]:
+    topics = (topic for own in image.of(Topics).kept.values() for topic in own.values())
+    return sorted(((each, each.kept) for each in topics if each.kept), key=lambda pair: pair[1].deleted_ms)
+
+
+def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | None:
+    """The topic that has to give up its partitions next, and why. `kept` has the oldest first."""
+    realms, topics = image.realms, image.of(Topics)
+    counts = Counter(realm for topic in kept for realm in _realms_of(topic))
+    for topic in kept:
+        for realm in _realms_of(topic):
+            quotas = found.quotas if (found := realms.find(realm)) else {}
+            quota = "partitions" if "partitions" in quotas else "topics"
+            held = realms.held(realm, KEPT_PARTITIONS) if quota == "partitions" else counts[realm]
+            if quota in quotas and held > KEPT_PER_QUOTA * max(1, quotas[quota]):
+                return topic, f"{realm} keeps more than {KEPT_PER_QUOTA} times its quota of {quota}"
+    whole = CLUSTER_PARTITIONS_MAX if image.nodes.by_id else PARTITIONS_TOTAL_MAX
+    if topics.partition_count <= CROWDED * whole:
+        full = {
+            node for node, count in topics.replica_counts.items() if count > CROWDED * PARTITIONS_TOTAL_MAX
+        }
+        kept = [each for each in kept if full and any(full.intersection(row.replicas) for row in each.rows)]
+    # Whoever keeps most pays, so that one tenant cannot end the grace periods of the others.
+    by_owner = Counter[str]()
+    for topic in kept:
+        by_owner[tenant_of(realm_of(topic.name))] += topic.partitions
+    for owner, _ in by_owner.most_common(1):
+        first = next(topic for topic in kept if tenant_of(realm_of(topic.name)) == owner)
+        return first, "the limit on partitions is nearly reached"
+    return None
+
+
+def _realms_of(topic: Topic) -> tuple[str, ...]:
+    return (realm, tenant_of(realm)) if (realm := realm_of(topic.name)) else ()

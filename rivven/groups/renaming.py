@@ -1,0 +1,82 @@
+"""Makes committed offsets follow a topic that is deleted and kept, or restored (ADR 0031). Pure.
+
+Offsets are stored by the topic's name, with its id. So a crash between a deletion and the move of its offsets
+confuses nothing. An offset of an older version has no id, and belongs to the first topic that lost the name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from uuid import UUID
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.topic_names import is_kept
+from rivven.cluster.metadata.topics import Topic
+from rivven.groups.commands import OffsetTable
+from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
+from rivven.groups.pending import UNSTABLE
+
+_Move = tuple[str, int, CommittedOffset, Topic | None]
+"""An offset with its topic's name and its partition, and the topic that owns it unless that is gone."""
+
+
+def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | None:
+    if topic_id is not None:
+        return image.topics_by_id.get(topic_id)
+    earlier = image.formerly(name)
+    return earlier[0][1] if earlier else image.find_topic(name)
+
+
+def _misplaced(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
+    for name, partitions in table.items():
+        if name in image.former_names or is_kept(name):
+            owners = {each.topic_id: None for each in partitions.values()}
+            found = {topic_id: owner_of(image, name, topic_id) for topic_id in owners}
+            for index, committed in partitions.items():
+                if (owner := found[committed.topic_id]) is None or owner.name != name:
+                    yield name, index, committed, owner
+
+
+def _misplaced_pending(image: MetadataImage, pending: Iterable[OffsetStaged]) -> Iterator[_Move]:
+    for offset in (staged.offset for staged in pending):
+        yield from _misplaced(image, {offset.topic: {offset.partition: offset.committed}})
+
+
+def unsettled(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> set[str]:
+    """The names that a group's offsets have yet to leave or to reach. A commit there has to wait."""
+    moving = (*_misplaced(image, table), *_misplaced_pending(image, pending))
+    return {each for name, _, _, owner in moving for each in (name, owner.name if owner else name)}
+
+
+def moves(
+    image: MetadataImage, group_id: str, table: OffsetTable, pending: Iterable[OffsetStaged]
+) -> list[OffsetRemoved | OffsetStored] | None:
+    """The events that give a group's offsets the present names of their topics.
+
+    None while an open transaction has an offset under an old name, because a move would drop that one.
+    """
+    if any(_misplaced_pending(image, pending)):
+        return None
+    found = list(_misplaced(image, table))
+    events: list[OffsetRemoved | OffsetStored] = [OffsetRemoved(group_id, *each[:2]) for each in found]
+    for _, index, committed, owner in found:
+        if owner is not None:
+            events.append(
+                OffsetStored(group_id, owner.name, index, committed._replace(topic_id=owner.topic_id))
+            )
+    return events
+
+
+def as_clients_see(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> OffsetTable:
+    """A group's offsets as they are after all moves, without kept topics. `pending` ones are UNSTABLE."""
+    shown = {name: dict(partitions) for name, partitions in table.items()}
+    found = list(_misplaced(image, table))
+    for name, index, *_ in found:
+        del shown[name][index]
+    for _, index, committed, owner in found:
+        if owner is not None:
+            shown.setdefault(owner.name, {})[index] = committed
+    for offset in (staged.offset for staged in pending):
+        if owner := owner_of(image, offset.topic, offset.committed.topic_id):
+            shown.setdefault(owner.name, {})[offset.partition] = UNSTABLE
+    return {name: partitions for name, partitions in shown.items() if partitions and not is_kept(name)}

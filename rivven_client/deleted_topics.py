@@ -1,0 +1,41 @@
+"""The calls of `Admin` about deleted topics in their grace period. They act in the namespace of the login."""
+
+from __future__ import annotations
+
+from rivven_client.admin import AdminApi, path
+from rivven_client.calls import Calls, Item, awaited, changes, reads
+
+
+def deleted_topics(api: AdminApi) -> list[Item]:
+    return list(api.listing(path("deleted-topics")))
+
+
+def restore_topic(api: AdminApi, name: str, new_name: str | None, topic_id: str | None) -> Item:
+    return dict(api.post(path("deleted-topics", name, "restore"), {"name": new_name, "id": topic_id}))
+
+
+def purge_topic(api: AdminApi, name: str, topic_id: str | None) -> list[str]:
+    return list(api.post(path("deleted-topics", name, "purge"), {"id": topic_id})["ids"])
+
+
+class DeletedTopicCalls(Calls):
+    @reads
+    def deleted_topics(self) -> list[Item]:
+        """The deleted topics that can be restored, each with its `id` and `until_ms`."""
+        return deleted_topics(self.api)
+
+    @changes
+    def restore_topic(self, name: str, *, new_name: str | None = None, topic_id: str | None = None) -> Item:
+        """Bring back the topic of this name that was deleted last, or the one with `topic_id`."""
+        return restore_topic(self.api, name, new_name, topic_id)
+
+    @changes
+    def purge_topic(self, name: str, *, topic_id: str | None = None) -> list[str]:
+        """Delete all deleted topics of this name for good, or the one with `topic_id`. Returns their ids."""
+        return purge_topic(self.api, name, topic_id)
+
+
+class AwaitedDeletedTopicCalls:
+    deleted_topics = awaited(DeletedTopicCalls.deleted_topics)
+    restore_topic = awaited(DeletedTopicCalls.restore_topic)
+    purge_topic = awaited(DeletedTopicCalls.purge_topic)

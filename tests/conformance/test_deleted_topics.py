@@ -1,0 +1,237 @@
+"""With a grace period a deleted topic is gone for clients, and can be restored."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from rivven.errors import ErrorCode as E
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import Operation, PatternType, Permission, ResourceType
+from rivven_client.failures import ClientFailed
+from tests.conformance.client import Client, batch, fresh
+from tests.conformance.transactional import Transactional, committed_values
+from tests.remote.backups import FEW_PARTITIONS, go_on
+from tests.remote.tiered import produce
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
+from tests.shipped.waiting import until
+
+pytestmark = pytest.mark.slow
+
+GRACE = FEW_PARTITIONS | {"delete.topic.grace.ms": 3_600_000}
+ENCRYPTED = {"storage": {"encryption": {"enabled": True}}}
+TOPIC = ResourceType.TOPIC
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("grace"), settings=GRACE, extra=ENCRYPTED).unharmed() as made:
+        yield made
+
+
+@pytest.fixture
+def client(broker):
+    with Client(broker.connection()) as made:
+        yield made
+
+
+@pytest.fixture
+def admin(broker):
+    with admin_of(broker) as made:
+        yield made
+
+
+def deleted(client, *values, name=None):
+    name = client.create_topic(name)
+    client.produced(name, *values)
+    topic_id = client.topic_id(name)
+    assert client.delete_topic(name) == 0
+    return name, topic_id
+
+
+def files_of(broker, topic_id):
+    return list((broker.data / "partitions").glob(f"{topic_id}-*"))
+
+
+def test_a_topic_returns_with_its_records_settings_and_offsets(broker, client, admin):
+    name, group = client.create_topic(segment_ms="123456"), fresh("g")
+    produce(broker.connection(), name, [b"0", b"1", b"2"])
+    assert go_on(broker.connection(), group, name, 2) == [0, 1]
+    admin.delete_topic(name)
+    client.create_topic(name)
+    assert (client.values(name), client.committed(group, name).committed_offset) == ([], -1)
+    client.produced(name, b"new")
+    assert client.commit(group, name, 1) == 0
+    assert "exists" in rivven_as(broker, None, "topic", "restore", name).stderr
+    assert name in rivven_as(broker, None, "topic", "list", "--deleted").stdout
+    done = rivven_as(broker, None, "topic", "restore", name, "--as", f"{name}-old")
+    assert done.returncode == 0, done.stderr
+    assert go_on(broker.connection(), group, f"{name}-old", 1) == [2]
+    assert (client.values(name), client.committed(group, name).committed_offset) == ([b"new"], 1)
+    assert admin.topic(f"{name}-old").settings["segment.ms"] == "123456"
+    trail.wait_for(broker, lambda event: event["resource"] == f"topic:{name}" and "restore" in str(event))
+
+
+def test_no_client_finds_a_kept_topic(broker, client):
+    name, group = client.create_topic(), fresh("g")
+    topic_id, api = client.topic_id(name), api_of(broker)
+    assert client.commit(group, name, 0) == 0
+    index = api.get("/v1/metadata")["metadata"]["index"]
+    with Client(broker.connection()) as reader, ThreadPoolExecutor(1) as pool:
+        parked = pool.submit(reader.fetch, name, 0, max_wait_ms=600_000)
+        client.produced(client.create_topic(), b"gives the fetch time to wait")
+        assert client.delete_topic(name) == 0
+        assert parked.result().error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+    for each in name, f"{name}~{topic_id.hex}":
+        assert client.fetch(each, 0).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+        assert client.produce(each, batch(b"x")).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+        assert client.list_offset(each, -1).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+        assert client.committed(group, each).committed_offset == -1
+    assert client.fetch("", 0, version=16, topic_id=topic_id).error_code == E.UNKNOWN_TOPIC_ID
+    listings = [
+        client.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=None)),
+        client.call(ApiKey.DESCRIBE_LOG_DIRS, 4, m.DescribeLogDirsRequest(topics=None)),
+        client.call(ApiKey.OFFSET_FETCH, 7, m.OffsetFetchRequest(group_id=group, topics=None)),
+        api.get("/v1/metadata"),
+        broker.metrics(),
+    ]
+    assert [each for each in listings if name in repr(each)] == []
+    changes = api.get(f"/v1/metadata/changes?since={index}")["items"]
+    assert changes[-1] == {"kind": "topic-deleted", "id": topic_id.hex}
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_an_open_transaction_ends_in_a_topic_that_has_lost_its_name(client, admin, commit):
+    name, group, producer = client.create_topic(), fresh("g"), Transactional(client)
+    assert not any((producer.init(), producer.send(name, b"open"), producer.add_offsets(group)))
+    assert not producer.send_offset(group, name, 1)
+    assert client.delete_topic(name) == 0
+    client.create_topic(name)
+    admin.restore_topic(name, new_name=(new := fresh()))
+    assert not producer.end(commit)
+    client.produced(new, b"later")
+    until(lambda: committed_values(client, new) == [b"open"] * commit + [b"later"])
+    until(lambda: client.committed(group, new).committed_offset == (1 if commit else -1))
+    assert client.committed(group, name).committed_offset == -1
+
+
+def test_one_of_several_is_chosen_by_its_id_and_a_purge_does_not_wait(broker, client, admin):
+    name, first = deleted(client, b"first")
+    later = [deleted(client, value, name=name)[1] for value in (b"second", b"third")]
+    assert admin.restore_topic(name, new_name=fresh())["id"] == str(later[1])
+    admin.restore_topic(name, topic_id=str(first))
+    assert rivven_as(broker, None, "topic", "purge", name, "--yes").returncode == 0
+    until(lambda: not files_of(broker, later[0]))
+    assert client.values(name) == [b"first"]
+    with pytest.raises(ClientFailed, match="no such deleted topic"):
+        admin.restore_topic(name, new_name=fresh())
+
+
+def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, client, admin):
+    (name, _), new, user = deleted(client, b"x"), fresh(), client.create_user()
+    with admin_of(broker, user) as own:
+        assert own.deleted_topics() == []
+        for operation, topic in (Operation.CREATE, name), (Operation.CREATE, new), (Operation.READ, new):
+            client.allow(user.user, operation, TOPIC, topic)
+            with pytest.raises(ClientFailed, match="not allowed"):
+                own.restore_topic(name, new_name=new)
+        with pytest.raises(ClientFailed, match="same ACLs"):
+            admin.restore_topic(name, new_name=new)
+        client.allow(user.user, Operation.READ, TOPIC, name)
+        assert [each["topic"] for each in own.deleted_topics()] == [name]
+        with pytest.raises(ClientFailed, match="not allowed"):
+            own.purge_topic(name)
+        client.allow("mallory", Operation.READ, TOPIC, name, permission=Permission.DENY)
+        with pytest.raises(ClientFailed, match="same ACLs"):
+            own.restore_topic(name, new_name=new)
+        client.allow(
+            "mallory", Operation.ALL, TOPIC, new, permission=Permission.DENY, pattern=PatternType.PREFIXED
+        )
+        own.restore_topic(name, new_name=new)
+    assert client.values(new) == [b"x"]
+
+
+def test_a_mask_keeps_the_schemas_that_it_rests_on(client, admin):
+    name = client.create_topic()
+    schema = json.dumps({"properties": {"card": {"type": "string", "confluent:tags": ["PII"]}}})
+    admin.register_schema(f"{name}-value", schema, "JSON")
+    rule = {"name": "tagged", "topics": [f"{name}*"], "type": "MaskField", "config": {"tags": ["PII"]}}
+    admin.api.put("/v1/rules", {"rules": [rule]})
+    assert client.delete_topic(name) == 0
+    with pytest.raises(ClientFailed, match="rests on the schemas"):
+        admin.restore_topic(name, new_name=f"{name}-old")
+    admin.api.put("/v1/rules", {"rules": [], "lift": ["tagged"]})
+    admin.delete_schema(f"{name}-value")
+    with pytest.raises(ClientFailed, match="deleted topic"):
+        admin.delete_schema(f"{name}-value", permanent=True)
+    admin.register_schema(f"{name}-old-value", schema, "JSON")
+    admin.api.put("/v1/rules", {"rules": [rule]})
+    admin.restore_topic(name, new_name=f"{name}-old")
+
+
+def test_shredding_covers_the_kept_topics_of_the_name(broker, client, admin):
+    name, kept = deleted(client, b"old")
+    living = client.topic_id(client.create_topic(name))
+    admin.api.post("/v1/keys/shred", {"topic": name})
+    listed = [each["id"] for each in admin.api.listing("/v1/keys/certificates") if each["topic"] == name]
+    certified = {admin.api.get(f"/v1/keys/certificates/{each}")["topic"]["topic_id"] for each in listed}
+    assert certified == {str(kept), str(living)}
+    assert not files_of(broker, kept)
+
+
+def test_a_namespace_restores_its_own_pays_for_them_and_takes_them_along(broker, admin):
+    tenant = make_tenant(broker, "acme", {"prod": {"storage": 100_000}, "test": {}})
+    with Client(tenant.connection()) as client, tenant.admin() as own, tenant.admin("test") as sister:
+        name, topic_id = deleted(client, bytes(150_000))
+        assert sister.deleted_topics() == []
+        assert name not in str(admin.deleted_topics())
+        for neighbour in sister, admin:
+            for call in neighbour.restore_topic, neighbour.purge_topic:
+                with pytest.raises(ClientFailed, match="no such deleted topic"):
+                    call(name, topic_id=str(topic_id))
+        assert own.restore_topic(name, new_name="back")["topic"] == "back"
+        assert client.delete_topic("back") == 0
+        other = client.create_topic()
+        until(lambda: client.produce(other, batch(b"x")).error_code)
+        own.purge_topic("back")
+        until(lambda: not client.produce(other, batch(b"x")).error_code)
+        other_id = client.topic_id(other)
+        assert client.delete_topic(other) == 0
+    assert str(other_id) in json.dumps(admin.api.post("/v1/tenants/acme/erase", {}))
+    assert not files_of(broker, other_id) + files_of(broker, topic_id)
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_a_cluster_restores_purges_and_shreds_after_its_controller_is_lost(tmp_path):
+    with ShippedCluster(tmp_path, settings=GRACE, extra=ENCRYPTED) as cluster:
+        cluster.add(4, settings={"delete.topic.grace.ms": 4000})
+        cluster.start(4)
+        for name in "orders", "brief":
+            cluster.create_topic(name=name, replicas=[[1, 2, 3]])
+            produce(cluster.connection(), name, [b"0", b"1", b"2"])
+        assert go_on(cluster.connection(), "g", "orders", 2) == [0, 1]
+        lost = cluster.quorum().leader_id
+        survivor = cluster[lost % 3 + 1]
+        with cluster.client(2) as client, cluster.client(4) as hasty:
+            brief = client.topic_id("brief")
+            assert (client.delete_topic("orders"), hasty.delete_topic("brief")) == (0, 0)
+        cluster[lost].kill()
+        cluster.until(lambda: not files_of(survivor, brief))
+        with admin_of(survivor) as admin:
+            admin.restore_topic("orders", new_name="back")
+        assert go_on(survivor.connection(), "g", "back", 1) == [2]
+        cluster.start(lost)
+        cluster.wait_whole()
+        cluster.until(lambda: not files_of(cluster[lost], brief))
+        with admin_of(survivor) as admin, Client(survivor.connection()) as client:
+            topic_id = client.topic_id("back")
+            admin.delete_topic("back")
+            certificate = admin.api.post("/v1/keys/shred", {"topic": "back"})
+            assert certificate["topic"] == {"name": "back", "topic_id": str(topic_id)}
+            assert admin.deleted_topics() == []

@@ -1,0 +1,35 @@
+"""A deletion is undone in a browser."""
+
+import pytest
+
+from tests.conformance.client import Client
+from tests.conformance.test_deleted_topics import GRACE, deleted
+from tests.console.test_browser import CHROMIUM, Console
+from tests.shipped.broker import ShippedBroker
+
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.interop,
+    pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
+]
+
+
+def test_a_deleted_topic_is_listed_restored_and_purged(tmp_path):
+    with ShippedBroker(tmp_path / "broker", settings=GRACE) as broker, Client(broker.connection()) as client:
+        for name in "orders", "scratch":
+            deleted(client, b"x", name=name)
+        (tmp_path / "chromium").mkdir()
+        with Console(tmp_path / "chromium", broker.pki.certificate) as console:
+            console.url = f"{broker.admin_url()}/console"
+            console.open(console.url)
+            console.sees("Log in")
+            console.log_in(broker.admin)
+            console.go("topics")
+            console.click("Purge", row="scratch")
+            console.submit("Purge")
+            console.loses("scratch")
+            console.click("Restore", row="orders")
+            console.submit("Restore", name="orders-back")
+            console.click("Delete topic")
+            console.sees("It can be restored for 1 hour")
+        assert client.values("orders-back") == [b"x"]

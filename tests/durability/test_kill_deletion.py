@@ -1,0 +1,170 @@
+"""kill -9 at each step of a deletion, a restore and a purge; a filling disk; and the loss of all disks."""
+
+import sys
+from contextlib import suppress
+
+import pytest
+
+from tests.conformance.client import Client
+from tests.conformance.test_deleted_topics import GRACE, deleted, files_of
+from tests.remote import backups, tiered
+from tests.remote.conftest import seaweed as seaweed
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import admin_of, api_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.durability, pytest.mark.timeout(300)]
+
+STEPS = {
+    "decided": "rivven.cluster.metadata.kept_topics:decide",
+    "committed": "rivven.cluster.replicas:Replicas.follow_name",
+    "partitions renamed": "rivven.groups.service:GroupCoordinator.topics_renamed",
+    "offsets decided": "rivven.groups.renaming:moves",
+    "files going": "rivven.log.directory:LogDirectory.delete_partition",
+    "files gone": "rivven.keys.topic_keys:TopicKeys.forget",
+}
+"""The broker kills itself once it has called this function while the file `armed` names it."""
+
+PROGRAM = """#!{python}
+import importlib, os, pathlib
+
+def arm(step):
+    module, _, path = step.partition(":")
+    holder, (*owners, name) = importlib.import_module(module), path.split(".")
+    for owner in owners:
+        holder = getattr(holder, owner)
+    function, armed = getattr(holder, name), pathlib.Path({armed!r})
+
+    def deadly(*arguments):
+        result = function(*arguments)
+        if armed.exists() and armed.read_text() == step:
+            armed.unlink()
+            os.kill(os.getpid(), 9)
+        return result
+
+    setattr(holder, name, deadly)
+
+for step in {steps!r}:
+    arm(step)
+from rivven_cli.entry import main
+raise SystemExit(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    made = ShippedBroker(
+        tmp_path_factory.mktemp("kill"), settings=GRACE, extra={"storage": {"encryption": {"enabled": True}}}
+    )
+    made.make_first_credential()
+    made.program, armed = made.directory / "patched", str(made.directory / "armed")
+    made.program.write_text(PROGRAM.format(python=sys.executable, armed=armed, steps=list(STEPS.values())))
+    made.program.chmod(0o700)
+    yield made.start()
+    made.end()
+
+
+def killed_at(broker, step, change):
+    (broker.directory / "armed").write_text(STEPS[step])
+    with suppress(Exception), Client(broker.connection()) as client:  # The answer may be lost in any way.
+        change(client)
+    assert broker.wait() == -9
+    broker.start()
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "committed",
+        *(
+            pytest.param(each, marks=pytest.mark.nightly)
+            for each in ("decided", "partitions renamed", "offsets decided")
+        ),
+    ],
+)
+def test_a_deletion_and_a_restore_happen_wholly_or_not_at_all(broker, step):
+    with Client(broker.connection()) as client:
+        name = client.create_topic()
+        client.produced(name, b"0", b"1")
+        assert client.commit("g", name, 2) == 0
+    killed_at(broker, step, lambda client: client.delete_topic(name))
+    with Client(broker.connection()) as client:
+        assert (client.delete_topic(name) == 0) == (step == "decided")
+        client.create_topic(name)
+        assert (client.values(name), client.committed("g", name).committed_offset) == ([], -1)
+        assert client.commit("g", name, 0) == 0
+
+    def restore(_client=None):
+        api_of(broker).post(f"/v1/deleted-topics/{name}/restore", {"name": f"{name}-old"})
+
+    killed_at(broker, step, restore)
+    if step == "decided":
+        restore()
+    with Client(broker.connection()) as client:
+        assert client.values(f"{name}-old") == [b"0", b"1"]
+        assert [client.committed("g", each).committed_offset for each in (name, f"{name}-old")] == [0, 2]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("step", ["committed", "files going", "files gone"])
+def test_a_purge_is_finished_by_the_next_start(broker, step):
+    with Client(broker.connection()) as client:
+        name, topic_id = deleted(client, b"x")
+    killed_at(broker, step, lambda _client: api_of(broker).post(f"/v1/deleted-topics/{name}/purge", {}))
+    broker.until(lambda: not files_of(broker, topic_id))
+    assert not list(backups.key_store(broker).rglob(f"*{topic_id}*"))
+
+
+def test_a_filling_disk_gives_up_the_oldest_and_time_the_rest(tmp_path):
+    """The disk counts as filling for as long as the file `scarce` exists, which the first purge removes."""
+    broker, scarce = ShippedBroker(tmp_path, settings=GRACE), tmp_path / "scarce"
+    broker.make_first_credential()
+    broker.program = tmp_path / "patched"
+    broker.program.write_text(f"""#!{sys.executable}
+import os
+from rivven.app.storage import Storage
+async def space(self):
+    if os.path.exists({str(scarce)!r}):
+        os.remove({str(scarce)!r})
+        return 1 << 40, 1 << 20
+    return 1 << 40, 1 << 39
+Storage.space = space
+from rivven_cli.entry import main
+raise SystemExit(main())
+""")
+    broker.program.chmod(0o700)
+    try:
+        with Client(broker.start().connection()) as client:
+            (oldest, oldest_id), (newer, _) = deleted(client, b"1"), deleted(client, b"2")
+        scarce.touch()
+        broker.until(lambda: broker.logs("is filling") and not files_of(broker, oldest_id))
+        assert f"the deleted topic {oldest} " in broker.logged()
+        broker.stop()
+        broker.change(broker=GRACE | {"delete.topic.grace.ms": 1})
+        with Client(broker.start().connection()) as client:
+            _, brief = deleted(client, b"3")
+        broker.until(lambda: not files_of(broker, brief))
+        assert [each["topic"] for each in api_of(broker).listing("/v1/deleted-topics")] == [newer]
+    finally:
+        broker.end()
+
+
+@pytest.mark.nightly
+def test_a_kept_topic_outlives_the_loss_of_all_disks(seaweed, tmp_path):
+    remote = seaweed.settings(backup=True, backup_interval=0.5)
+    with ShippedBroker(tmp_path, settings=GRACE, extra=backups.backed_up(remote)) as broker:
+        with Client(broker.connection()) as client:
+            name = client.create_topic()
+            topic_id = client.topic_id(name)
+            tiered.produce(broker.connection(), name, [b"0", b"1", b"2"])
+            assert (client.commit("g", name, 2), client.delete_topic(name)) == (0, 0)
+        backups.wait_for_backup(broker)
+        broker.kill()
+        keyring = backups.lose_disks(broker, tmp_path / "keyring")
+        assert backups.restore(broker, "--force", "--keyring", keyring).facts["restored"]
+        with admin_of(broker.start()) as admin:
+            admin.restore_topic(name)
+            assert backups.go_on(broker.connection(), "g", name, 1) == [2]
+            admin.delete_topic(name)
+            assert backups.pieces(seaweed, remote, topic_id)
+            admin.purge_topic(name)
+        broker.until(lambda: not backups.pieces(seaweed, remote, topic_id))

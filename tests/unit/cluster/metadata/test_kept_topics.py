@@ -1,0 +1,165 @@
+"""Deleted topics during their grace period, in the metadata machine."""
+
+from uuid import uuid4
+
+import pytest
+
+from rivven.cluster.metadata import kept_topics
+from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
+from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
+from rivven.cluster.metadata.endings import BeginEnding, DeleteSomeTopics
+from rivven.cluster.metadata.forwarding import reply_of_repeat
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.realms import CreateNamespace, CreateTenant, InRealm, Tenant
+from rivven.cluster.metadata.remote_folders import RemoteFolders, UseFolder
+from rivven.cluster.metadata.sharing import ExportTopic, Sharing
+from rivven.cluster.metadata.topics import PARTITIONS_TOTAL_MAX
+from rivven.errors import RivvenError
+from rivven.rules.rule import DataRule, MaskField
+from tests.unit.cluster.metadata.controller import Controller, do
+from tests.unit.cluster.metadata.test_realms import restored
+
+PROD = "@acme/prod.3/"
+
+
+def deleted(machine, name, partitions=1, now_ms=0):
+    topic = machine.image.topics.get(name) or do(machine, CreateTopic(name, uuid4(), partitions))
+    do(machine, DeleteTopic(topic.topic_id, grace_ms=1000), now_ms)
+    return machine.image.topics_by_id[topic.topic_id]
+
+
+def restore(machine, topic, name=None):
+    return do(machine, RestoreTopic(topic.topic_id, topic.kept.deleted_ms, name or topic.known_as))
+
+
+def mask(machine, *topics, fields=("card",), name="cards"):
+    rules = (DataRule(name, topics, MaskField(fields=fields)),) if topics else ()
+    do(machine, PutDataRules(rules, "user:ann", machine.image.of(DataRules).revision))
+
+
+def with_tenant(machine, **quotas):
+    do(machine, CreateTenant(Tenant("acme", key="of-acme", quotas=quotas)))
+    do(machine, CreateNamespace("acme/prod"))
+
+
+def crowded_out(machine):
+    return kept_topics.crowded_out(
+        machine.image, [each for each, _ in kept_topics.oldest_first(machine.image)]
+    )
+
+
+def test_a_kept_topic_frees_its_name_and_holds_its_folder_until_the_purge(machine):
+    image = machine.image
+    first = deleted(machine, "a.b", now_ms=50)
+    do(machine, UseFolder(first.topic_id))
+    second = deleted(machine, "a.b", now_ms=7)
+    do(machine, CreateTopic("a_b", uuid4()))
+    assert [topic for topic, _ in kept_topics.oldest_first(image)] == [first, second]
+    assert list(image.topics) == [topic.name for topic in image.view().topics_by_id.values()] == ["a_b"]
+    assert list(restored(machine).image.events()) == list(image.events())
+    with pytest.raises(RivvenError, match="differs only"):
+        restore(machine, first)
+    assert not image.of(RemoteFolders).given_up
+    do(machine, PurgeTopic(first.topic_id, 50))
+    assert (first.topic_id, 0) in image.of(RemoteFolders).given_up
+    assert image.partition_count == 2
+
+
+def test_a_late_purge_or_deletion_spares_what_was_restored(machine):
+    topic = deleted(machine, "orders")
+    again = DeleteTopic(topic.topic_id, grace_ms=1000)
+    with pytest.raises(RivvenError) as refusal:
+        do(machine, again)
+    assert reply_of_repeat(again, 1, refusal.value, topic, machine.image) is topic
+    restore(machine, topic)
+    for _ in range(2):
+        with pytest.raises(RivvenError, match="not kept any more"):
+            do(machine, PurgeTopic(topic.topic_id, topic.kept.deleted_ms))
+        deleted(machine, "orders")
+
+
+def test_a_cluster_refuses_a_grace_period_below_its_level():
+    cluster = Controller()
+    topic = cluster.topic()
+    with pytest.raises(RivvenError, match="need cluster level 7"):
+        cluster.do(DeleteTopic(topic.topic_id, grace_ms=1000))
+    for node in (1, 2, 3):
+        cluster.register(node, levels=LEVELS)
+    cluster.do(UpgradeCluster())
+    cluster.do(DeleteTopic(topic.topic_id, grace_ms=1000))
+    cluster.fence(cluster.row((topic.topic_id, 0)).leader)
+    assert cluster.row((topic.topic_id, 0)).leader in cluster.image.nodes.alive
+
+
+def test_a_mask_must_cover_the_new_name_and_hide_no_less(machine):
+    mask(machine, "orders*")
+    topic = deleted(machine, "orders")
+    with pytest.raises(RivvenError, match="make it cover free first"):
+        restore(machine, topic, "free")
+    mask(machine, "orders*", fields=("name",))
+    with pytest.raises(RivvenError, match="newly see the field card"):
+        restore(machine, topic)
+    mask(machine, "orders*", name="renamed")
+    with pytest.raises(RivvenError, match="the mask cards covered orders"):
+        restore(machine, topic)
+    mask(machine, "orders*", fields=("card", "name"))
+    assert restore(machine, topic, "orders-old").name == "orders-old"
+
+
+def test_a_mask_that_came_after_the_deletion_holds_too(machine):
+    topic = deleted(machine, "orders")
+    mask(machine, "orders")
+    with pytest.raises(RivvenError, match="make it cover free first"):
+        restore(machine, topic, "free")
+
+
+def test_a_mask_holds_after_its_revision_is_forgotten(machine):
+    mask(machine, "orders")
+    topic = deleted(machine, "orders")
+    for number in range(REVISIONS_MAX):
+        mask(machine, "orders", fields=(f"field{number}",))
+    with pytest.raises(RivvenError, match="put it back as it was"):
+        restore(machine, topic)
+    mask(machine, "orders")
+    restore(machine, topic)
+
+
+def test_a_kept_topic_leaves_its_quota_and_its_exports_and_stays_in_its_namespace(machine):
+    with_tenant(machine, topics=1)
+    do(machine, CreateTopic(PROD + "orders", uuid4()))
+    do(machine, InRealm("acme/prod", 3, ExportTopic(PROD + "orders", "zeta/prod")))
+    topic = deleted(machine, PROD + "orders")
+    assert not machine.image.realms.images["acme/prod"].of(Sharing).exports
+    do(machine, CreateTopic(PROD + "bills", uuid4()))
+    with pytest.raises(RivvenError, match="quota"):
+        restore(machine, topic)
+    with pytest.raises(RivvenError, match="its own namespace"):
+        restore(machine, topic, "orders")
+
+
+def test_an_erasure_lists_and_deletes_what_is_kept(machine):
+    with_tenant(machine)
+    topic = deleted(machine, PROD + "orders")
+    [listed] = do(machine, BeginEnding("acme", 1, "user:admin", "5a" * 16)).order.topics
+    assert (listed.name, listed.topic_id) == ("orders", topic.topic_id)
+    with pytest.raises(RivvenError, match="being erased"):
+        restore(machine, topic)
+    do(machine, DeleteSomeTopics(1))
+    assert not machine.image.topics_by_id
+
+
+def test_a_tenant_cannot_pile_up_kept_topics(machine):
+    with_tenant(machine, partitions=2)
+    topics = [deleted(machine, PROD + "orders", 2) for _ in range(kept_topics.KEPT_PER_QUOTA)]
+    assert crowded_out(machine) is None
+    deleted(machine, PROD + "orders")
+    assert crowded_out(machine)[0] == topics[0]
+
+
+def test_near_the_limit_whoever_keeps_most_gives_up_its_oldest(machine):
+    with_tenant(machine)
+    deleted(machine, "of-the-root")
+    topics = [deleted(machine, PROD + "orders", PARTITIONS_TOTAL_MAX // 4, now_ms) for now_ms in (1, 2, 3)]
+    assert crowded_out(machine) is None
+    do(machine, CreateTopic("large", uuid4(), PARTITIONS_TOTAL_MAX // 5))
+    assert crowded_out(machine)[0] == topics[0]
