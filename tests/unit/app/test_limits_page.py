@@ -70,6 +70,8 @@ REFUSES_NOBODY = {
     "remote.store:*": "how many uploads are under way at once, and what is believed of the bucket",
     "remote.manifest:MANIFEST_BYTES_MAX": "what is believed of the bucket",
     "remote.archive:ATTEMPTS_MAX": "how often a write is repeated at once",
+    "cluster.tiering.fence:ATTEMPTS_MAX": "the same",
+    "backup.writer:NAMED_MAX": "how much of a list a log line repeats",
     "bridges.batches:*": "numbers of the record format",
     "backup.backlog:STEPS_MAX": "how finely the age of a backup is known",
     "backup.objects:OBJECT_BYTES_MAX": "more than the limits of the metadata allow",
