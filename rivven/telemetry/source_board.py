@@ -44,6 +44,8 @@ class SourceFacts(Struct, frozen=True):
     snapshot_rows: int | None = None
     snapshot_estimated_rows: int | None = None
     snapshot_tables_left: int | None = None
+    principal: str = ""
+    """Who has sent it. It decides which report gives way, and is not shown."""
 
 
 class SourceBoard:
@@ -100,10 +102,12 @@ class SourceBoard:
         return list(self._reports)
 
     def _make_room(self, *, of_tenants: bool) -> None:
-        """The tenant with the most sources loses its oldest report, so that it cannot crowd out others."""
-        tenants = {
-            key: key.realm.partition("/")[0] for key in self._living() if bool(key.realm) == of_tenants
+        """The tenant, or the root's user, with the most sources loses its oldest report."""
+        owners = {
+            key: key.realm.partition("/")[0] or self._reports[key][0].principal
+            for key in self._living()
+            if bool(key.realm) == of_tenants
         }
-        if len(tenants) > SOURCES_MAX:
-            ((largest, _),) = Counter(tenants.values()).most_common(1)
-            del self._reports[next(key for key, tenant in tenants.items() if tenant == largest)]
+        if len(owners) > SOURCES_MAX:
+            ((largest, _),) = Counter(owners.values()).most_common(1)
+            del self._reports[next(key for key, owner in owners.items() if owner == largest)]

@@ -542,11 +542,6 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Reports of sources": (
         L(
-            "sources of the root, and of all tenants together",
-            "telemetry.source_board:SOURCES_MAX",
-            "the oldest report of the root, or of the tenant with the most, is forgotten",
-        ),
-        L(
             "a text in a report",
             "http.admin.sources:REPORT_CHARACTERS_MAX",
             "the runner cuts it",
@@ -1149,6 +1144,13 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "http.transforms:LOGS_MAX",
             "the logs that were written to least recently are forgotten",
             share=ADMINISTRATORS,
+        ),
+        Pool(
+            "reported sources of the root, and as many of all tenants together",
+            "telemetry.source_board:SOURCES_MAX",
+            "the oldest report of the user or tenant with the most is forgotten",
+            share=GIVES_WAY,
+            kept_in="telemetry.source_board",
         ),
         Pool(
             "recent findings of personal data",

@@ -96,7 +96,8 @@ class SourceRoutes:
         call.require(Operation.WRITE, *_resource(call, call.path["name"]))
         if not re.fullmatch(r"[A-Za-z0-9_-]{1,50}", call.path["name"]):
             raise Problem(422, "a source's name is 1 to 50 letters, digits, _ and -")
-        await self._tell_all_nodes(call, SourceFacts(**call.body.model_dump()))
+        facts = SourceFacts(**call.body.model_dump(), principal=str(call.subject.principal))
+        await self._tell_all_nodes(call, facts)
 
     async def forget(self, call: AdminRequest) -> None:
         if not call.access.probe_cluster(Operation.ALTER):

@@ -68,3 +68,12 @@ def test_a_tenant_crowds_out_only_itself_and_its_reports_go_with_it(monkeypatch)
         ("rivven_source_up", "shop"),
         ("rivven_tenant_source_up", "zeta", "default", "shop"),
     ]
+
+
+def test_a_user_of_the_root_crowds_out_only_itself(monkeypatch):
+    monkeypatch.setattr(source_board, "SOURCES_MAX", 3)
+    board = Board()
+    board.keep(SHOP, SourceFacts("a", "streaming", principal="User:shop"))
+    for name in "abcde":
+        board.keep(SourceKey("", 0, name), SourceFacts("b", "streaming", principal="User:other"))
+    assert list(board.of("", 0)) == ["shop", "d", "e"]
