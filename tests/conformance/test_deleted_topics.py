@@ -155,6 +155,24 @@ def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, clien
     assert client.values(new) == [b"x"]
 
 
+@pytest.mark.parametrize("operation", [Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS])
+def test_a_new_name_lets_no_reader_change_the_topic_and_lifts_no_denial(broker, client, admin, operation):
+    (name, _), new, user = deleted(client, b"x"), fresh(), client.create_user()
+    for topic in name, new:
+        client.allow(user.user, Operation.CREATE, TOPIC, topic)
+        client.allow(user.user, Operation.READ, TOPIC, topic)
+    client.allow(user.user, operation, TOPIC, new)
+    with admin_of(broker, user) as own:
+        with pytest.raises(ClientFailed, match="not allowed"):
+            own.restore_topic(name, new_name=new)
+        client.allow(user.user, operation, TOPIC, name)
+        client.allow("mallory", operation, TOPIC, name, permission=Permission.DENY)
+        with pytest.raises(ClientFailed, match="same ACLs"):
+            admin.restore_topic(name, new_name=new)
+        client.allow("mallory", operation, TOPIC, new, permission=Permission.DENY)
+        own.restore_topic(name, new_name=new)
+
+
 def test_a_mask_keeps_the_schemas_that_it_rests_on(client, admin):
     name = client.create_topic()
     schema = json.dumps({"properties": {"card": {"type": "string", "confluent:tags": ["PII"]}}})

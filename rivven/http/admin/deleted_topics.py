@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import suppress
+from itertools import product
 from uuid import UUID
 
 from pydantic import BaseModel, Field
@@ -29,6 +30,7 @@ from rivven.types import WILDCARD, Operation, ResourceType
 CATCH_UP_SECONDS = 5.0
 
 _TOPIC = ResourceType.TOPIC
+_CHANGES = (Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.ALTER_CONFIGS)
 
 
 class DeletedTopic(BaseModel):
@@ -99,7 +101,8 @@ class DeletedTopicRoutes:
             _require_as_kafka(call, Operation.CREATE, name)
         topic = (await self._named(call))[-1]
         if new != old:
-            await this_turn().through(self._check_readers(call, call.local(old), call.local(new)))
+            _check_caller_gains_nothing(call, old, new)
+            await this_turn().through(self._check_rights(call, call.local(old), call.local(new)))
         await self._metadata.submit(RestoreTopic(topic.topic_id, _kept(topic).deleted_ms, new))
         call.outcome = {"topic_id": str(topic.topic_id)}
         return RestoredTopic(topic=call.local(new), id=topic.topic_id, partitions=topic.partitions)
@@ -133,30 +136,40 @@ class DeletedTopicRoutes:
             raise not_found(f"no such deleted topic is kept under the name {call.path['topic']}")
         return found
 
-    def _check_readers(self, call: AdminRequest, old: str, new: str) -> Generator[None, None, None]:
-        """Rights go by name, so a new name must not bring new readers. The error names nobody."""
+    def _check_rights(self, call: AdminRequest, old: str, new: str) -> Generator[None, None, None]:
+        """Rights go by name, so a new name must bring no reader and lift no denial. Errors name nobody."""
         explainer = explainer_for(call, self._explainer)
         if explainer.unlisted():
             reason = "an authorizer cannot list its rules, so nobody knows who could read a new name"
             raise RivvenError(f"{reason}; restore the topic under its own", ErrorCode.POLICY_VIOLATION)
         image = self._metadata.image if call.realm is None else call.realm.metadata.image
         hosts = {rule.host for rule in image.acls[1] if rule.resource_type is _TOPIC} - {WILDCARD}
-        for member in explainer.candidates():
-            for host in ("", *hosts):
-                try:
-                    before = explainer.holds(member, Action(Operation.READ, _TOPIC, old), host)
-                    after = explainer.holds(member, Action(Operation.READ, _TOPIC, new), host)
-                except WordError:
-                    continue  # A rule may name a principal that no session can have.
-                # A denial must hold too, because its members may be allowed through another group.
-                lifted = before.verdict is Verdict.DENY and after.verdict is not Verdict.DENY
-                if lifted or (after.allowed and not before.allowed):
-                    raise RivvenError(
-                        f"{new} is open to somebody who may not read {old}, or lacks a rule that denies"
-                        " reading it; give it the same ACLs first",
-                        ErrorCode.POLICY_VIOLATION,
-                    )
-                yield
+        questions = product(explainer.candidates(), ("", *hosts), (Operation.READ, *_CHANGES))
+        for member, host, operation in questions:
+            try:
+                before = explainer.holds(member, Action(operation, _TOPIC, old), host)
+                after = explainer.holds(member, Action(operation, _TOPIC, new), host)
+            except WordError:
+                continue  # A rule may name a principal that no session can have.
+            # A denial must hold too, because its members may be allowed through another group.
+            lifted = before.verdict is Verdict.DENY and after.verdict is not Verdict.DENY
+            if lifted or (operation is Operation.READ and after.allowed and not before.allowed):
+                raise RivvenError(
+                    f"{new} is open to somebody who may not read {old}, or lacks a rule that denies"
+                    " reading or changing it; give it the same ACLs first",
+                    ErrorCode.POLICY_VIOLATION,
+                )
+            yield
+
+
+def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
+    """Otherwise a mere reader could move a topic to a name of their own, and change or purge it there."""
+    for operation in _CHANGES:
+        if call.access.sees(operation, _TOPIC, new):
+            if operation is Operation.DELETE:
+                _require_as_kafka(call, operation, old)
+            else:
+                call.require(operation, _TOPIC, old)
 
 
 def _require_as_kafka(call: AdminRequest, operation: Operation, topic: str) -> None:
