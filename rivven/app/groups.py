@@ -94,10 +94,8 @@ def _forget_offsets_of_deleted_topics(
         image = metadata.image
         gone = [event.topic_id for event in events if isinstance(event, TopicDeleted)]
         lost = {names.pop(topic_id) for topic_id in gone if topic_id in names}
-        # A purge may come before the offsets have left the topic's old name.
-        lost |= {name.partition("~")[0] for name in lost if is_kept(name)} - image.topics.keys()
-        # Under a name that several topics have had, the move tells their offsets apart.
-        deleted = frozenset(name for name in lost if name not in image.former_names)
+        # After a purge, or under a name that several topics have had, the move tells offsets apart by id.
+        deleted = frozenset(name for name in lost if name not in image.former_names and not is_kept(name))
         named = (event for event in events if isinstance(event, TopicCreated | TopicRenamed))
         names.update((event.topic_id, event.name) for event in named)
         if lost != deleted or any(isinstance(event, TopicRenamed) for event in events):

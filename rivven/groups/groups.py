@@ -403,7 +403,9 @@ class GroupMachine:
             moves(self._image(), group_id, self.offsets_of(group_id), self.pending.of(group_id))
             for group_id in command.group_ids
         ]
-        return _answer(ticket, None not in found, events=tuple(each for some in found for each in some or ()))
+        # A purge may have come before the move, and left offsets under a name that another topic has now.
+        events = (*self._matched(command.group_ids), *(each for some in found for each in some or ()))
+        return _answer(ticket, None not in found, events=events)
 
     def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now_ms: int) -> Outcome:
         return _answer(ticket, None, events=(command,))
@@ -460,11 +462,12 @@ class GroupMachine:
         return _answer(ticket, count, events=tuple(events))
 
     def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now_ms: int) -> Outcome:
-        events: list[DurableEvent] = []
-        for group_id in command.group_ids:
+        return _answer(ticket, None, events=tuple(self._matched(command.group_ids)))
+
+    def _matched(self, group_ids: tuple[str, ...]) -> Iterator[DurableEvent]:
+        for group_id in group_ids:
             pending = self.pending.by_group.get(group_id, {})
-            events += offsets.matched(group_id, self.offsets_of(group_id), pending, self._image())
-        return _answer(ticket, None, events=tuple(events))
+            yield from offsets.matched(group_id, self.offsets_of(group_id), pending, self._image())
 
     def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now_ms: int) -> Outcome:
         events: list[DurableEvent] = []

@@ -82,15 +82,29 @@ def matched(
     """
     newest = {(name, index): each for name, offsets in table.items() for index, each in offsets.items()}
     newest.update((key, staged[-1].offset.committed) for key, staged in pending.items())
+    moved = []
     for (name, index), committed in newest.items():
-        if (topic := image.topics.get(name)) is None or committed.topic_id in image.topics_by_id:
-            continue
-        if name in image.former_names:
+        if name in image.former_names or is_kept(name):
             continue  # `renaming` tells whose it is.
-        if committed.topic_id is not None:
+        if (owner := renamed_owner(image, name, committed)) is not None:
             yield OffsetRemoved(group_id, name, index)
-        elif (name, index) not in pending:
+            if (name, index) not in pending and (owner, index) not in pending:
+                moved.append(OffsetStored(group_id, owner, index, committed))
+        elif committed.topic_id is not None:
+            if committed.topic_id not in image.topics_by_id:
+                yield OffsetRemoved(group_id, name, index)
+        elif (topic := image.topics.get(name)) is not None and (name, index) not in pending:
             yield OffsetStored(group_id, name, index, committed._replace(topic_id=topic.topic_id))
+    yield from moved  # These come last, because a removal may be for the same partition.
+
+
+def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -> str | None:
+    """The name of an offset's topic, if the offset is stored under another one.
+
+    A backup can have offsets that followed `topic restore --as`, beside metadata from before it.
+    """
+    owner = None if committed.topic_id is None else image.topics_by_id.get(committed.topic_id)
+    return None if owner is None or owner.name == name else owner.name
 
 
 def expired(

@@ -36,6 +36,7 @@ from rivven.groups.commands import (
     ShareRequest,
 )
 from rivven.groups.groups import GroupMachine
+from rivven.groups.offsets import renamed_owner
 from rivven.groups.settings import GroupSettings
 from rivven.machine.runner import Runner
 from rivven.shards.journal import PartitionStore
@@ -118,6 +119,12 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         missing = frozenset(
             topic for topic in topics - renamed if topic in deleted or not self._topic_exists(topic)
         )
+        missing -= {  # MatchTopicIds moves these.
+            topic
+            for table in machine.offsets.values()
+            for topic in missing.intersection(table)
+            if any(renamed_owner(self.image(), topic, each) for each in table[topic].values())
+        }
         if missing:
             await _forget(shard.runner, missing)
         for group_ids in _slices(machine):

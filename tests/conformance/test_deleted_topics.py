@@ -119,6 +119,18 @@ def test_an_open_transaction_ends_in_a_topic_that_has_lost_its_name(client, admi
     assert client.committed(group, name).committed_offset == -1
 
 
+def test_a_purge_during_an_open_transaction_leaves_no_offset_to_the_namesake(client, admin):
+    name, group, producer = client.create_topic(), fresh("g"), Transactional(client)
+    assert client.commit(group, name, 5) == 0
+    assert not any((producer.init(), producer.add_offsets(group), producer.send_offset(group, name, 7)))
+    assert client.delete_topic(name) == 0
+    client.create_topic(name)
+    admin.purge_topic(name)
+    assert not producer.end(True)
+    assert client.commit(group, client.create_topic(), 1) == 0
+    until(lambda: client.committed(group, name).committed_offset == -1)
+
+
 def test_one_of_several_is_chosen_by_its_id_and_a_purge_does_not_wait(broker, client, admin):
     name, first = deleted(client, b"first")
     later = [deleted(client, value, name=name)[1] for value in (b"second", b"third")]

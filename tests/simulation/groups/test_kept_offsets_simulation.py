@@ -73,8 +73,9 @@ class World:
             topic, facts = self.random.choice(kept)
             if luck < 0.9:
                 do(self.metadata, RestoreTopic(topic.topic_id, facts.deleted_ms, name))
-            elif self.move():
+            else:
                 do(self.metadata, PurgeTopic(topic.topic_id, facts.deleted_ms))
+                self.move()
 
     def check(self):
         shown = renaming.as_clients_see(self.image, self.groups.offsets_of("g"), ())
@@ -109,5 +110,11 @@ def test_offsets_stay_with_their_topic():
 )
 def test_each_rule_is_needed(monkeypatch, rule, without):
     monkeypatch.setattr(renaming, rule, without)
+    with pytest.raises(AssertionError):
+        run(range(25))
+
+
+def test_a_move_must_drop_the_offsets_of_a_purged_topic(monkeypatch):
+    monkeypatch.setattr(GroupMachine, "_matched", lambda *_: ())
     with pytest.raises(AssertionError):
         run(range(25))

@@ -58,6 +58,20 @@ def test_a_load_removes_only_the_offsets_of_an_earlier_topic(more):
     assert shard.finish() is None
 
 
+@pytest.mark.parametrize("namesake", [False, True])
+def test_a_load_moves_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
+    """The topic `bills` was restored as `orders` after the last snapshot of the metadata."""
+    shard = Shard()
+    [stored] = shard.commit(OLD)
+    shard.image = MetadataImage()
+    shard.image.apply(TopicCreated("bills", OLD, 1, {}, False))
+    if namesake:
+        shard.image.apply(TopicCreated("orders", NEW, 1, {}, False))
+    for event in shard.machine.decide(MatchTopicIds(("billing",)), 1, 1000).events:
+        shard.machine.apply(event)
+    assert shard.machine.offsets_of("billing") == {"bills": {0: stored.committed}}
+
+
 def test_an_offset_of_an_older_version_gets_the_id_once_and_keeps_its_time():
     shard = Shard()
     [stored] = shard.commit(None, principal="User:ann")
