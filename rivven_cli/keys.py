@@ -248,13 +248,16 @@ def shred(session: CliSession, topic: str, accept: bool, file: Path | None, yes:
     """Delete a topic and destroy its keys, so that no copy of the data directory can be read again.
 
     Everything else is wrapped under a fresh key-encryption key, and the older ones are destroyed at the
-    provider: backups of the key store from before are of no use afterwards.
+    provider: backups of the key store from before are of no use afterwards. Each deleted topic of that name
+    that is still kept gets a certificate of its own: see `rivven keys certificates`.
     """
     from rivven_client.admin import path
 
     target = free_file(file or Path(f"erasure-{topic}.json"))
     confirm(
-        f"Shred {topic}? Nobody can bring it back, and older copies of the key store become useless.", yes
+        f"Shred {topic}, and all deleted topics of that name? Nobody can bring them back, and older copies"
+        " of the key store become useless.",
+        yes,
     )
     body = {"topic": topic, "accept_plaintext_history": accept}
     certificate = session.patient_admin(LONG_SECONDS).post(path("keys", "shred"), body)

@@ -87,6 +87,8 @@ LINES = [
     ("rules list", "MaskField"),
     ("rules history", "user:admin"),
     ("rules rollback 1", "revision 1"),
+    ("rules remove themes", "removed themes"),
+    ("rules add -f rules.yaml", "added themes"),
     ("rules scan cache.logins -o json", "findings"),
     ("cache remove logins ann", ""),
     ("cache delete logins --yes", "logins"),

@@ -14,7 +14,8 @@ from rivven.api.transform_rights import TransformRights
 from rivven.bridges.plan import SourceTopic
 from rivven.cluster.metadata import inheritances
 from rivven.cluster.metadata.bridges import CreateBridge
-from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
+from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.inheritances import Inherited
 from rivven.cluster.metadata.realms import CreateTenant, InRealm, Tenant
 from rivven.cluster.metadata.subject_records import CopySchemas, SchemaReference, StoredSchema, SubjectVersion
@@ -57,6 +58,17 @@ def test_all_mirrors_together_inherit_a_bounded_amount(machine, monkeypatch):
 def test_a_registry_takes_no_copy_that_it_would_not_register(machine, lie):
     with pytest.raises(RivvenError, match="source"):
         run(machine, lie)
+
+
+def test_a_restored_mirror_has_its_inherited_masks_as_ordinary_rules(machine):
+    run(machine, CreateBridge(WEST))
+    follow(machine, orders=SourceTopic(THEIRS, 1))
+    image, topic_id = machine.image, machine.image.topics["orders"].topic_id
+    run(machine, Inherited(topic_id, rules=(CARDS,)))
+    run(machine, DeleteTopic(topic_id, grace_ms=1000))
+    run(machine, RestoreTopic(topic_id, image.topics_by_id[topic_id].kept.deleted_ms, "again"))
+    assert image.of(DataRules).rules == (replace(CARDS, topics=("again",)),)
+    assert not image.inherited
 
 
 def test_a_chain_passes_on_the_ids_that_a_masked_topic_reserves(machine):
