@@ -11,10 +11,10 @@ import hmac
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 from uuid import UUID
 
-from rivven_keys.errors import StorageFailed
+from rivven_keys.errors import ErrorCode, StorageFailed
 
 ENTRY_POINTS: Final = "rivven.key_providers"
 """Entry point group: a factory that takes the section `storage.encryption` and returns a `BuiltInProvider`
@@ -52,9 +52,11 @@ class ProviderUnavailable(KeyProviderError):
 class KeyRefused(KeyProviderError):
     """The provider refuses: access is denied, the key is disabled, or it lacks the operation."""
 
-    def __init__(self, *arguments: Any, access_denied: bool = False) -> None:
+    def __init__(
+        self, message: str = "", code: ErrorCode | None = None, *, access_denied: bool = False
+    ) -> None:
         """`access_denied` means that these credentials lack the right for the call. Others may have it."""
-        super().__init__(*arguments)
+        super().__init__(message, code)
         self.access_denied = access_denied
 
 
