@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
@@ -32,5 +32,20 @@ def loop_factory(environment: Mapping[str, str]) -> Callable[[], asyncio.Abstrac
             return asyncio.new_event_loop
         hint = f"{how_to_install('uvloop')}, or unset {VARIABLE}"
         raise StartFailed(f"{VARIABLE}: uvloop cannot be imported: {error}", hint, ExitCode.CONFIG) from None
-    made: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
-    return made
+
+    def new_uvloop() -> asyncio.AbstractEventLoop:
+        loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
+        loop.set_exception_handler(_log_unless_closed)
+        return loop
+
+    return new_uvloop
+
+
+def _log_unless_closed(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """uvloop's TLS client may still write to a connection that has just closed, and reports that as a fault.
+
+    The connection's owner hears of the loss in the usual way.
+    """
+    in_tls = context["message"] == "Fatal error on SSL protocol"
+    if not (in_tls and "the handler is closed" in str(context.get("exception"))):
+        loop.default_exception_handler(context)

@@ -37,3 +37,16 @@ def test_an_unknown_one_names_those_there_are() -> None:
         loop_factory({VARIABLE: "trio"})
     assert caught.value.exit_code is ExitCode.CONFIG
     assert "asyncio or uvloop" in caught.value.hint
+
+
+def test_a_tls_write_to_a_closed_connection_is_not_logged_as_a_fault(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    pytest.importorskip("uvloop", reason="no wheel of uvloop for this Python")
+    loop = loop_factory({})()
+    for text in ("unable to perform operation on <TCPTransport>; the handler is closed", "another fault"):
+        loop.call_exception_handler(
+            {"message": "Fatal error on SSL protocol", "exception": RuntimeError(text)}
+        )
+    loop.close()
+    assert [str(each.exc_info[1]) for each in caplog.records if each.exc_info] == ["another fault"]
