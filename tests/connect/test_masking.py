@@ -146,7 +146,7 @@ def test_no_error_holds_a_value():
 
 
 def test_a_deletion_without_its_key_is_refused():
-    with pytest.raises(Unwritable, match="REPLICA IDENTITY"):
+    with pytest.raises(Unwritable, match="lacks the key's column id"):
         written(table(Masking([])), "d", [None, "a"], None)
 
 

@@ -215,7 +215,7 @@ def routes(metadata: MetadataService, explainer: Explainer) -> list[Route]:
             "POST",
             "/v1/deleted-topics/{topic}/purge",
             Reach.DATA,
-            Filter("delete on the topic, or on the cluster"),
+            Filter("delete on the cluster, or on the topic"),
             on.purge,
             "End the grace period of the deleted topics of this name",
             PurgedTopics,
