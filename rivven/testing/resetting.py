@@ -13,6 +13,7 @@ from typing import Any
 from rivven.app.groups import GROUP_TOPIC_CONFIGS
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.audit_heads import AuditHeads
+from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.metadata.client_metrics import AlterClientMetrics, ClientMetrics
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
@@ -21,6 +22,7 @@ from rivven.cluster.metadata.commands import (
     ConfigChange,
     ConfigOperation,
     DeleteTopic,
+    PurgeTopic,
     RemoveAcls,
     ScramDeletion,
     StoreScram,
@@ -58,7 +60,9 @@ _OWN_TOPICS: Mapping[str, Mapping[str, str]] = {
 
 def _of_topics(topics: Topics) -> Iterator[Any]:
     for topic in topics.by_id.values():
-        if not topic.internal:
+        if topic.kept:
+            yield PurgeTopic(topic.topic_id, topic.kept.deleted_ms)
+        elif not topic.internal:
             yield DeleteTopic(topic.topic_id, despite=ALWAYS)
         elif topic.configs != (first := _OWN_TOPICS.get(topic.name, topic.configs)):
             changes = tuple(ConfigChange(name, ConfigOperation.SET, value) for name, value in first.items())
@@ -101,8 +105,8 @@ TAKEN_BACK: Mapping[type, Callable[[Any], Iterator[Any]]] = {
 
 _IN_REALMS = (Acls, Tokens, DataRules, Subjects, QuotaFamily)
 
-GOING_ON = (Identifiers, AuditHeads, RemoteFolders)
-"""These families are never reset: a producer id must not be given out twice, and sweeps take an hour."""
+GOING_ON = (Identifiers, AuditHeads, RemoteFolders, BucketFence)
+"""These families are never reset: a producer id must not be given out twice, and the bucket is not reset."""
 
 
 class Resetting:
