@@ -6,6 +6,7 @@ from uuid import UUID
 import pytest
 
 from rivven.cluster.metadata.key_orders import ListedTopic, TenantOrder
+from rivven.cluster.metadata.topics import Topic
 from rivven.keys.erasure_certificate import verify
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.testing.files import PowerCut
@@ -33,7 +34,7 @@ class TenantSite(Site):
         super().__init__()
         self.world.threads = InlineThreads()
         self.world.provider = ScriptedProvider(self.world.files)
-        self.image.topics_by_id[OF_A_SUCCESSOR] = None
+        self.image.topics_by_id[OF_A_SUCCESSOR] = Topic("successor", OF_A_SUCCESSOR, 1, {}, False, 0)
         self.topics.existing = lambda: self.image.topics_by_id
         self.topics.remove = self.removed
 
