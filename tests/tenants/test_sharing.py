@@ -202,14 +202,6 @@ def test_an_export_is_for_that_topic_and_that_namespace(w, topic, alias):
     assert topic not in [each["topic"] for each in w.exporter.exports()]
 
 
-def test_it_lasts_through_a_restart(w, alias):
-    """This comes last, because it ends the connections of the fixture."""
-    w.broker.restart()
-    with Client(w.zeta.connection()) as reader:
-        until(lambda: reader.fetch(alias, 0).error_code == 0)
-        assert reader.values(alias) == [b"one"]
-
-
 @pytest.mark.parametrize("kind", ["consumer", "share"])
 def test_a_group_that_reads_an_import_protects_the_topic(w, topic, alias, kind):
     assert protect(w.owner, topic, "while_read") == 0
@@ -218,3 +210,11 @@ def test_a_group_that_reads_an_import_protects_the_topic(w, topic, alias, kind):
     assert w.owner.delete_topic(topic) == E.POLICY_VIOLATION
     member.beat(member_epoch=-1)
     assert w.owner.delete_topic(topic) == 0
+
+
+def test_it_lasts_through_a_restart(w, alias):
+    """This comes last, because it ends the connections of the fixture."""
+    w.broker.restart()
+    with Client(w.zeta.connection()) as reader:
+        until(lambda: reader.fetch(alias, 0).error_code == 0)
+        assert reader.values(alias) == [b"one"]

@@ -59,7 +59,7 @@ class CountingLog:
 
 
 class CountingPartition:
-    leads = True
+    leads, kept = True, False
 
     def __init__(self, topic: Topic, index: int, config: TopicConfig) -> None:
         self.topic_name = topic.name
