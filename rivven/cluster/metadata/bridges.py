@@ -327,6 +327,11 @@ class Bridges:
             return ()
         if isinstance(command, AdoptSourceId):
             return () if mirror.source_id.int else (replace(mirror, source_id=command.source_id),)
+        if isinstance(command, MirrorGap) and any(
+            (gap.cause, gap.first) == (command.cause, command.first) and gap.end > command.end
+            for gap in mirror.gaps.get(command.partition, ())
+        ):
+            return ()  # A former leader's late command must not shrink a gap that the log has passed.
         return (command,)
 
     def stops_matching(

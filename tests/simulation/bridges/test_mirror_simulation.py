@@ -540,6 +540,10 @@ def test_a_mirror_equals_its_source_or_stops_for_a_true_reason(scenario, seed):
     simulate(scenario, seed)
 
 
+def test_a_former_leaders_late_command_does_not_shrink_a_gap():
+    simulate("format", 498753005)
+
+
 async def _passes(copy, *_):
     copy.compared = True
     return True
