@@ -297,10 +297,10 @@ class Tiering:
 
     async def _upload(self, led: LedPart, *, flush: bool) -> bool:
         remote = led.remote
-        size = remote.size_bytes
+        size, end = remote.size_bytes, remote.end
         uploaded = await remote.upload(flush)
         self.uploaded_bytes += max(0, remote.size_bytes - size)
-        if uploaded:
+        if uploaded or remote.end != end:  # A write of the head that got no answer may have landed.
             remote.log.tell_progress()  # The followers are told the new end.
         return uploaded
 

@@ -33,6 +33,11 @@ def test_no_mistake_costs_a_record_that_was_vouched_for(seed):
     Operator(seed).run()
 
 
+@pytest.mark.nightly
+def test_followers_hear_of_an_upload_whose_answer_was_lost():
+    Operator(551828002).run()
+
+
 async def _nothing(*_):
     pass
 
