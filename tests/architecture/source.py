@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from functools import cache, cached_property
 from pathlib import Path
 
@@ -56,6 +57,18 @@ def modules() -> tuple[Module, ...]:
 @cache
 def by_name() -> dict[str, Module]:
     return {module.name: module for module in modules()}
+
+
+def select(*patterns: str) -> dict[str, Module]:
+    """Returns, by name, the modules that match a dotted name or shell pattern, with their submodules.
+
+    A pattern that matches no module fails, because a guard that holds it would check nothing after a move."""
+    found = {}
+    for pattern in patterns:
+        matched = {name: each for name, each in by_name().items() if fnmatchcase(f"{name}.", f"{pattern}.*")}
+        assert matched, f"{pattern} matches no module"
+        found |= matched
+    return found
 
 
 def modules_imported(module: Module) -> set[str]:

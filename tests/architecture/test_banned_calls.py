@@ -9,7 +9,7 @@ from fnmatch import fnmatch
 
 import pytest
 
-from tests.architecture.source import Module, modules
+from tests.architecture.source import Module, modules, select
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +260,7 @@ RULES = (
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
 def test_calls_stay_in_their_place(rule: Rule) -> None:
-    broken = [found for module in modules() for found in rule.broken_by(module)]
+    broken = [found for module in select(rule.within).values() for found in rule.broken_by(module)]
     assert not broken, f"{rule.why}\n" + "\n".join(broken)
 
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.architecture.source import ROOT, modules, modules_imported
+from tests.architecture.source import ROOT, modules, modules_imported, select
 
 # The command line starts a broker and reads its files offline; for everything else it is a Kafka client.
 CLI_MAY_IMPORT = {
@@ -54,6 +54,7 @@ def test_imports_keep_the_contracts() -> None:
 
 
 def test_the_command_line_is_a_client() -> None:
+    select("rivven_client", *CLI_MAY_IMPORT)
     for module in modules():
         if module.name.startswith("rivven_client"):
             assert not [

@@ -15,6 +15,7 @@ from tests.architecture.source import (
     file_imports,
     modules,
     modules_imported,
+    select,
 )
 
 FUNCTION_LINES_MAX = 70
@@ -33,10 +34,11 @@ ENTRY_POINTS = {
     "rivven_client.sync": "for programs without an event loop",
 }
 # What installed packages may import by the name it had.
-EARLIER_NAMES = {module.name for module in modules() if module.name.startswith("rivven.security.")}
+EARLIER_NAMES = "rivven.security"
 
 
 def python_files(folder: str) -> list[Path]:
+    assert (ROOT / folder).is_dir(), folder
     installed = {"node_modules", "target"}
     return [path for path in sorted((ROOT / folder).rglob("*.py")) if not installed & set(path.parts)]
 
@@ -63,6 +65,14 @@ def problems_of(path: Path) -> list[str]:
     return found
 
 
+def test_a_name_selects_its_submodules_and_a_stale_name_fails() -> None:
+    assert {"rivven.log", "rivven.log.compaction.plan"} <= select("rivven.log").keys()
+    assert set(select("rivven.log.worker")) == {"rivven.log.worker"}
+    for stale in ("rivven.lo", "rivven.log.gone", "rivven.gone*"):
+        with pytest.raises(AssertionError, match="matches no module"):
+            select("rivven.log", stale)
+
+
 def test_every_folder_is_a_package() -> None:
     packages = [module for module in modules() if module.is_package]
     assert len(packages) > 15
@@ -74,13 +84,9 @@ def test_nothing_is_imported_by_nobody() -> None:
     """A module nobody imports is dead. Tests do not count, except for the fakes shipped for them."""
     importers = {name for module in modules() for name in modules_imported(module) if name != module.name}
     importers |= {name for path in python_files("tools") for name in file_imports(path)}
-    loaded_by_name = named_in_strings()
+    exempt = named_in_strings() | select("rivven.testing", EARLIER_NAMES, *ENTRY_POINTS).keys()
     dead = [
-        module.name
-        for module in modules()
-        if not module.is_package
-        and not module.name.startswith("rivven.testing.")
-        and module.name not in importers | loaded_by_name | set(ENTRY_POINTS) | EARLIER_NAMES
+        module.name for module in modules() if not module.is_package and module.name not in importers | exempt
     ]
     assert not dead
 

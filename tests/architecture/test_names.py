@@ -4,8 +4,9 @@ import ast
 
 import pytest
 
-from tests.architecture.source import modules
+from tests.architecture.source import select
 
+HANDLERS = ("rivven.api",)
 GATE = {f"rivven.api.{name}" for name in ("dispatch", "gate", "listing", "names")}
 
 QUESTIONS = {"allowed", "authorized_operations", "decide", "filter", "grants", "grants_one", "probe", "sees"}
@@ -52,11 +53,8 @@ def offences(tree):
 
 
 def test_handlers_leave_names_to_the_gate():
-    found = {
-        module.name: offences(module.tree)
-        for module in modules()
-        if module.name.startswith("rivven.api.") and module.name not in GATE
-    }
+    gate = select(*GATE)
+    found = {name: offences(module.tree) for name, module in select(*HANDLERS).items() if name not in gate}
     assert {name: kinds for name, kinds in found.items() if kinds} == EXCEPTIONS
 
 

@@ -8,7 +8,7 @@ from functools import cache
 
 import pytest
 
-from tests.architecture.source import by_name, modules, modules_imported
+from tests.architecture.source import by_name, modules, modules_imported, select
 
 # Decisions and codecs. `!` takes a driver of the same package out again.
 PURE = (
@@ -139,8 +139,9 @@ def effects_of(name: str) -> list[str]:
 
 
 def test_every_pattern_still_names_something() -> None:
-    for pattern in PURE:
-        assert any(fnmatch(module.name, pattern.lstrip("!")) for module in modules()), pattern
+    select(*(pattern.lstrip("!") for pattern in PURE))
+    covered = select(*(pattern for pattern in PURE if not pattern.startswith("!")))
+    assert [each for each in PURE if each.startswith("!") and not select(each[1:]).keys() & covered] == []
 
 
 @pytest.mark.parametrize("name", [module.name for module in modules() if is_pure(module.name)])

@@ -6,7 +6,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-from tests.architecture.source import modules
+from tests.architecture.source import select
 
 MAY_USE_ANY = {
     "rivven.api.dispatch": "carries the messages of every API",
@@ -24,9 +24,8 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def functions() -> Iterator[tuple[str, Function]]:
-    for module in modules():
-        if module.name.startswith("rivven.api."):
-            yield from ((module.name, node) for node in ast.walk(module.tree) if isinstance(node, Function))
+    for name, module in select("rivven.api").items():
+        yield from ((name, node) for node in ast.walk(module.tree) if isinstance(node, Function))
 
 
 def annotations(function: Function) -> str:

@@ -9,11 +9,11 @@ import re
 
 import pytest
 
-from tests.architecture.source import ROOT, Module, by_name, modules
+from tests.architecture.source import ROOT, Module, by_name, modules, select
 from tests.governance.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_code
 from tests.tenants.isolation.routes import catalogue
 
-SERVE_CLIENTS = ("rivven.api.", "rivven.http.", "rivven.server.")
+SERVE_CLIENTS = ("rivven.api", "rivven.http", "rivven.server")
 HANDLE = "rivven.api.topic_handle"
 OF_A_LOG = {"writer", "hot_tail", "read_from", "read_cold", "append_internal", "append_replica"}
 CARRIERS = OF_A_LOG - {"writer"} | {"TopicHandle", "TopicHandles", "RemoteReader", "dump_segment"}
@@ -35,7 +35,7 @@ def ways_around(module):
 
 
 def test_no_other_module_that_serves_clients_reads_or_appends():
-    others = [each for each in modules() if each.name.startswith(SERVE_CLIENTS) and each.name != HANDLE]
+    others = [each for name, each in select(*SERVE_CLIENTS).items() if name != HANDLE]
     assert [way for module in others for way in ways_around(module)] == []
     assert ways_around(by_name()[HANDLE])
 
@@ -76,8 +76,8 @@ def carries_records(module):
 
 
 def apis_with_records():
-    for module in modules():
-        if module.name.startswith("rivven.protocol.messages.") and "records(" in module.text:
+    for module in select("rivven.protocol.messages").values():
+        if "records(" in module.text:
             for node in module.tree.body:
                 if isinstance(node, ast.ClassDef) and ".records(" in ast.unparse(node):
                     yield from (each.value.attr for each in node.keywords if each.arg == "api")
@@ -92,9 +92,9 @@ def routes_about_a_topic():
 
 
 def test_all_that_may_carry_records_is_classified():
-    outside = [each for each in modules() if not each.name.startswith(("rivven.log.", "rivven.protocol."))]
+    inside = select("rivven.log", "rivven.protocol")
     found = {*apis_with_records(), *routes_about_a_topic()}
-    found |= {each.name for each in outside if carries_records(each)}
+    found |= {each.name for each in modules() if each.name not in inside and carries_records(each)}
     texts = [*(way.code for way in WAYS.values()), *NO_WAYS.values()]
     listed = {name for text in texts if text for name in text.split(", ")}
     new, gone = sorted(found - listed), sorted(listed - found)

@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from tests.architecture.source import select
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -11,10 +12,7 @@ from tests.shipped.tenants import admin_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
-UNUSED = (
-    *("rivven.remote", "rivven.backup", "rivven.bridges", "rivven.cluster.tiering", "rivven.api.bridged"),
-    *("boto3", "botocore"),
-)
+UNUSED = ("rivven.remote", "rivven.backup", "rivven.bridges", "rivven.cluster.tiering", "rivven.api.bridged")
 PROGRAM = f"""#!{sys.executable}
 import sys
 
@@ -48,7 +46,7 @@ def use(broker, client, topic):
 def assert_nothing_unused(broker):
     imported = (broker.directory / "imported").read_text().split()
     assert "rivven.app.broker" in imported
-    assert not [name for name in imported if name.startswith(UNUSED)]
+    assert not {*select(*UNUSED), "boto3", "botocore"} & set(imported)
 
 
 def test_on_a_single_node(tmp_path):

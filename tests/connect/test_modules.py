@@ -13,6 +13,7 @@ from rivven_client.admin import path
 from rivven_client.admin_client import Admin as AwaitedAdmin
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_keys import wasm_signatures as signatures
+from tests.architecture.source import select
 from tests.connect.modules import VENDOR, import_module, signed
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -210,7 +211,7 @@ def test_the_largest_module_is_stored_encrypted_and_outlasts_a_crash(broker, adm
 def test_neither_the_broker_nor_its_admin_api_imports_what_only_modules_need():
     script = "import sys, rivven.app.broker, rivven.http.admin.catalogue; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
-    assert not {"wasmtime", "rivven_keys.wasm_signatures", "rivven.http.wasm_modules"} & set(loaded)
+    assert not {"wasmtime", *select("rivven_keys.wasm_signatures", "rivven.http.wasm_modules")} & set(loaded)
 
 
 @pytest.mark.nightly

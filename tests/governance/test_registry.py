@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 
+from tests.architecture.source import select
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, record
@@ -462,7 +463,7 @@ def test_neither_the_broker_nor_its_admin_api_imports_the_registry():
     done = subprocess.run(
         [sys.executable, "-c", f"{code}; print(*sys.modules)"], capture_output=True, text=True, check=True
     )
-    unwanted = ("rivven.http.registry", "avro", "fastavro", "grpc_tools", "jsonschema_rs")
+    unwanted = (*select("rivven.http.registry"), "avro", "fastavro", "grpc_tools", "jsonschema_rs")
     assert [name for name in done.stdout.split() if name.startswith(unwanted)] == []
 
 

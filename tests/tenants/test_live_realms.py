@@ -22,6 +22,7 @@ from rivven.identity.token_service import TokenTerms
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.rights.authorizer import Subject
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.architecture.source import select
 from tests.conformance.client import Client
 from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.connection import Account, Connection
@@ -100,7 +101,7 @@ async def test_the_namespaces_of_a_tenant_share_one_bound_on_remembered_decision
 
 
 def test_a_broker_imports_none_of_this_by_itself():
-    modules = "{'rivven.app.realms', 'rivven.api.realm_logins', 'rivven.rights.wall'}"
+    modules = set(select("rivven.app.realms", "rivven.api.realm_logins", "rivven.rights.wall"))
     code = f"import sys, rivven.app.broker; assert not {modules} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", code], check=True)
 
