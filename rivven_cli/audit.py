@@ -22,7 +22,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
-    from rivven.audit.reading import EventFilter
+    from rivven.audit.event_reader import EventFilter
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -202,7 +202,7 @@ def tail(
         for event in asked:
             _show(output, event)
         return
-    from rivven.audit.reading import events_of
+    from rivven.audit.event_reader import events_of
     from rivven.log.files import OsFiles
     from rivven_client.nodes import by_time
 
@@ -345,7 +345,7 @@ def _downloaded(session: CliSession, to: Path, only: tuple[int, ...] = ()) -> tu
 
 
 def _merged(files: tuple[Path, ...], filters: dict[str, str | None]) -> Iterator[dict[str, Any]]:
-    from rivven.audit.reading import events_of
+    from rivven.audit.event_reader import events_of
     from rivven.log.files import OsFiles
     from rivven_client.nodes import by_time
 
@@ -410,7 +410,7 @@ def _heads(text: str) -> list[str]:
 
 
 def _wanted(filters: dict[str, str | None]) -> EventFilter:
-    from rivven.audit.reading import EventFilter
+    from rivven.audit.event_reader import EventFilter
 
     conditions: dict[str, Any] = _conditions(filters)
     return EventFilter(**conditions)

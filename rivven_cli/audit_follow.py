@@ -69,7 +69,7 @@ def _replaced(path: Path, file: BinaryIO) -> bool:
 
 def _read(file: BinaryIO) -> Iterator[Event]:
     """The events from the file's position on; an unfinished line is left for the next time."""
-    from rivven.audit.reading import parse
+    from rivven.audit.event_reader import parse
 
     rest = b""
     while chunk := file.read(READ_BYTES):

@@ -122,8 +122,8 @@ def replay(
 
     The files given are the whole candidate. Ends with code 1 unless every decision would be the same.
     """
+    from rivven.audit.event_reader import EventFilter, events_of
     from rivven.audit.events import AUTHORIZATION
-    from rivven.audit.reading import EventFilter, events_of
     from rivven.log.files import OsFiles
     from rivven.rights.replay import CANNOT_TELL, CHANGES, SAME, Replay
 
@@ -245,8 +245,8 @@ def _candidate(
 def _rules(policies: Path, schema: Path | None) -> CompiledPolicies:
     from rivven.core.extensions import how_to_install
     from rivven.rights.cedar.binding import CedarMissing
-    from rivven.rights.cedar.book import PoliciesRefused
     from rivven.rights.cedar.store import read_rules
+    from rivven.rights.cedar.validated_policies import PoliciesRefused
 
     try:
         return read_rules(policies, schema)

@@ -40,9 +40,9 @@ def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) 
     """
     from rivven.core.extensions import how_to_install
     from rivven.rights.cedar.binding import CedarMissing
-    from rivven.rights.cedar.book import PoliciesRefused
     from rivven.rights.cedar.linter import lint
     from rivven.rights.cedar.policies import load_policies, load_schema
+    from rivven.rights.cedar.validated_policies import PoliciesRefused
 
     known = None if rbac is None else {"Role": _roles(rbac)}
     try:

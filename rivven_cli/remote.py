@@ -59,7 +59,7 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         with _needing_a_bucket():
             found = session.patient_admin(ANSWER_SECONDS).get("/v1/remote")
     else:
-        from rivven.app.restore import offline_status
+        from rivven.features.tiered_storage.backup.restore import offline_status
 
         with start_failures():
             found = offline_status(load_config(path, False, {}))
@@ -150,7 +150,7 @@ def restore(
     output: str,
 ) -> None:
     """Fill an empty data directory from the backup in the bucket, to found the cluster again."""
-    from rivven.app import restore as restoring
+    from rivven.features.tiered_storage.backup import restore as restoring
 
     config = load_with_data(path, data_dir)
     with start_failures():

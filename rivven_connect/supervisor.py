@@ -13,8 +13,8 @@ from rivven.telemetry.logs import configure_logging, get_logger
 from rivven_client.profile import Profile
 from rivven_connect.children import ConnectChild, RestartPauses, plain_profile
 from rivven_connect.config import ConnectConfig, SourceEntry, secrets_of, section
-from rivven_connect.keeping import TransformRunner
 from rivven_connect.reporting import SourceReporter, SourceView
+from rivven_connect.transform_supervisor import TransformRunner
 
 _log = get_logger("rivven.connect")
 

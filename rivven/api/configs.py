@@ -56,7 +56,7 @@ from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.api.bridged.readers import BridgeReaders
+    from rivven.features.bridges.serving.readers import BridgeReaders
 
 BRIDGE_RESOURCE = "rivven:bridge"
 """A bridge asks for the settings of this name, which no topic can have, whether it is welcome."""

@@ -40,7 +40,7 @@ from rivven.telemetry import Metrics
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.api.bridged.readers import BridgeReaders
+    from rivven.features.bridges.serving.readers import BridgeReaders
 
 _Data = m.FetchResponse.PartitionData
 _Topic = m.FetchResponse.FetchableTopicResponse

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from rivven.api.rules import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.sharing import TopicExport, export_behind
+from rivven.cluster.metadata.tenants.sharing import TopicExport, export_behind
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
 from rivven.cluster.metadata.topics import Topic, Topics, TopicsView
 from rivven.errors import ErrorCode, RivvenError

@@ -13,8 +13,8 @@ from uuid import UUID
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require
 from rivven.cluster.metadata.nodes import NODES_MAX
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from rivven.api.gate import Gate
 from rivven.api.rules import Reach
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.sharing import export_behind
+from rivven.cluster.metadata.tenants.sharing import export_behind
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Credential, Deferred, Step
 from rivven.identity.external_names import ExternalNames
@@ -30,7 +30,7 @@ from rivven.types import Principal
 
 if TYPE_CHECKING:
     from rivven.api.table import Row
-    from rivven.cluster.metadata.realm_metadata import RealmMetadata
+    from rivven.cluster.metadata.tenants.view import RealmMetadata
 
 BOUND_KINDS = frozenset({"token", "exchanged"})
 """The kinds of credentials that are made for one namespace, and count nowhere else in their tenant."""

@@ -58,7 +58,7 @@ from rivven.rights.authorizer import Subject
 from rivven.rules.rule import DataRule
 
 if TYPE_CHECKING:
-    from rivven.api.data_rules.topic_rules import TopicRules
+    from rivven.features.data_rules.topic_rules import TopicRules
 
 HANDLES_MAX = 64
 """The handles that one connection keeps: some 20 KB. For further topics, they are made again and again."""

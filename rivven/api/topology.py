@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from rivven.api.context import RequestContext
 from rivven.api.session import ListenerFacts
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas

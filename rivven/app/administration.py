@@ -34,13 +34,13 @@ from rivven.tls.trust import PeerChain
 from rivven_keys.extras import how_to_install
 
 if TYPE_CHECKING:
-    from rivven.backup.inspection import RemoteInspection
     from rivven.cluster.change_feed import ChangeFeed
+    from rivven.features.registry.backend import RegistryBackend
+    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+    from rivven.features.transforms.modules import WasmService
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.hygiene import AsgiApplication
-    from rivven.http.registry.backend import RegistryBackend
-    from rivven.http.wasm_modules import WasmService
 
 _log = logging.getLogger("rivven.http")
 
@@ -245,8 +245,8 @@ class Administration:
 
     def _build_api(self, services: AdminServices) -> AsgiApplication:
         """Call it on a thread, because it imports the routes and their models."""
+        from rivven.app.routes import all_routes
         from rivven.http.admin.application import build_application
-        from rivven.http.admin.catalogue import all_routes
         from rivven.http.admin.document import OpenApiDocument
         from rivven.http.admin.mounts import REGISTRY_ROOT, LateMount
 
@@ -261,8 +261,8 @@ class Administration:
 
     def _build_registry(self, names: Collection[str]) -> AsgiApplication:
         """Call it on a thread. If both ports come here at once, both get the first backend that was made."""
-        from rivven.http.registry.application import build_registry
-        from rivven.http.registry.backend import RegistryBackend
+        from rivven.features.registry.application import build_registry
+        from rivven.features.registry.backend import RegistryBackend
 
         s = self._services
         if not self._backends:
@@ -272,21 +272,21 @@ class Administration:
     def _inspect_remote(self) -> RemoteInspection:
         if (remote := self._services.remote) is None:
             raise RivvenError("this node has no storage.remote", ErrorCode.RESOURCE_NOT_FOUND)
-        from rivven.app.backup import inspection_of
+        from rivven.features.tiered_storage.backup.runtime import inspection_of
 
         return inspection_of(self._services, remote.store, remote.tiering)
 
     @cached_property
     def _wasm(self) -> WasmService:
-        from rivven.http.wasm_modules import WasmService
+        from rivven.features.transforms.modules import WasmService
 
         return WasmService(self._services.metadata, self._services.wasm_secret)
 
     @cached_property
     def _entrance(self) -> tuple[RequestAuthentication, AdminDispatch]:
+        from rivven.features.tenants.routes.invitations import InvitationLogin
         from rivven.http.admin.authentication import RequestAuthentication
         from rivven.http.admin.dispatch import AdminDispatch
-        from rivven.http.admin.invitations import InvitationLogin
         from rivven.http.admin.isolation import Isolation
 
         s = self._services

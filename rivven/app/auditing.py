@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.app.storage import Storage
+from rivven.audit.event_reader import EventFilter, newest_events
 from rivven.audit.events import (
     AUDIT,
     FAILURE,
@@ -23,7 +24,6 @@ from rivven.audit.events import (
     Fact,
 )
 from rivven.audit.file_sink import FileRules, FileSink
-from rivven.audit.reading import EventFilter, newest_events
 from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import (
     RETRY_SECONDS,

@@ -24,7 +24,7 @@ from rivven.app.regions import claim_region
 from rivven.app.services import Services, Stage
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
 from rivven.cluster.links import Call
-from rivven.cluster.metadata.bridges import Bridges
+from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
@@ -35,10 +35,10 @@ from rivven.identity.session_audit import audit_sessions
 from rivven.rights.live_roles import open_roles
 
 if TYPE_CHECKING:
-    from rivven.app.bridges import LiveBridges
     from rivven.app.cluster_keys import NodeKeys
-    from rivven.app.tenant_care import TenantCare
-    from rivven.app.usage import NodeUsage
+    from rivven.features.bridges.runtime import LiveBridges
+    from rivven.features.tenants.runtime import TenantCare
+    from rivven.features.tenants.usage.reporter import NodeUsage
 
 
 class Broker:
@@ -74,7 +74,7 @@ class Broker:
 
             await start_key_operations(s, s.storage.encryption, node_keys)
         if s.config.storage.remote is not None:
-            from rivven.app.remote import start_remote
+            from rivven.features.tiered_storage.runtime import start_remote
 
             s.remote = start_remote(s)
         if s.cluster is not None:
@@ -87,7 +87,7 @@ class Broker:
         s.admission = build_admission(s.config)
         start_tokens(s)
         if s.remote is not None and s.replicas.backs_up:
-            from rivven.app.backup import start_backup
+            from rivven.features.tiered_storage.backup.runtime import start_backup
 
             s.remote.backup = start_backup(s, s.remote.store, s.remote.tiering)
         users = s.authentication.users  # The token of a transform can depend on a role.
@@ -121,7 +121,7 @@ class Broker:
 
     @cached_property
     def _tenant_care(self) -> TenantCare:
-        from rivven.app.tenant_care import TenantCare
+        from rivven.features.tenants.runtime import TenantCare
 
         return TenantCare(self.services)
 
@@ -136,7 +136,7 @@ class Broker:
 
         @cache
         def bridges() -> LiveBridges:
-            from rivven.app.bridges import LiveBridges
+            from rivven.features.bridges.runtime import LiveBridges
 
             return LiveBridges(s)
 
@@ -170,7 +170,7 @@ class Broker:
     def _measure_tenants(self) -> None:
         s = self.services
         if self._usage is None and s.metadata.image.realms.tenants:
-            from rivven.app.usage import NodeUsage  # Only tenants need this.
+            from rivven.features.tenants.usage.reporter import NodeUsage  # Only tenants need this.
 
             self._usage = NodeUsage(s)
         if self._usage is not None:
@@ -281,7 +281,7 @@ class Broker:
         s.accepting = False
         if s.cluster is not None and s.cluster.membership is not None:
             if s.remote is not None and s.remote.backup is not None:
-                from rivven.app.backup import flush_backup
+                from rivven.features.tiered_storage.backup.runtime import flush_backup
 
                 # The next leader may be stopping too, and a new key needs the quorum.
                 began = s.clock.monotonic()

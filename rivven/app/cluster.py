@@ -26,7 +26,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.disk_survey import DiskSurvey
-from rivven.cluster.membership.greeting import Greeter, failure_of, raise_if_final
+from rivven.cluster.membership.handshake import Greeter, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeRoster, Standing

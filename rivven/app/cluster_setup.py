@@ -24,8 +24,8 @@ from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import MemberKeys, claim_of
 from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import RecoverCluster
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config

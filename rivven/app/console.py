@@ -16,18 +16,18 @@ from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import looks_stored
 
 if TYPE_CHECKING:
-    from rivven.api.cache_index import CacheIndexes
     from rivven.cluster.links import Buffers, Membership
+    from rivven.features.caches.index import CacheIndexes
+    from rivven.features.caches.service import CacheEntry
+    from rivven.features.data_rules.dry_run import RuleTrial
+    from rivven.features.data_rules.pii_search import PiiSearch
+    from rivven.features.data_rules.review import RuleReview
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.routes import AdminRequest, Route
-    from rivven.http.caches import CacheEntry
     from rivven.http.console.application import Console
-    from rivven.http.console.kafka import Kafka
-    from rivven.http.console.nodes import ConsoleNodes
-    from rivven.http.pii_search import PiiSearch
-    from rivven.http.rule_review import RuleReview
-    from rivven.http.rule_trial import RuleTrial
+    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.nodes import ConsoleNodes
     from rivven.rights.explain import Explainer
     from rivven.telemetry.source_board import SourceBoard
 
@@ -80,19 +80,19 @@ class ConsoleParts:
 
     async def verify_trail(self) -> dict[str, Any]:
         """The Admin API shares the console's worker processes. Raises RivvenError."""
-        from rivven.http.console.nodes import VerifyAudit
+        from rivven.http.relay.nodes import VerifyAudit
 
         report: dict[str, Any] = await self._nodes().ask(self._config.node.id, VerifyAudit())
         return report
 
     def cache_entry(self, call: AdminRequest, key: bytes) -> CacheEntry:
         """Caches reach a partition's leader as the console does."""
-        from rivven.http.caches import CacheEntry
+        from rivven.features.caches.service import CacheEntry
 
         return CacheEntry(self._kafka, self._nodes(), call, key, self._rules_of)
 
     def rule_review(self) -> RuleReview:
-        from rivven.http.rule_review import RuleReview
+        from rivven.features.data_rules.review import RuleReview
 
         return RuleReview(self._kafka, self._nodes().workers, self._rules_tried)
 
@@ -100,24 +100,24 @@ class ConsoleParts:
         return self._kafka, self._nodes()
 
     def pii_search(self) -> PiiSearch:
-        from rivven.http.pii_search import PiiSearch
+        from rivven.features.data_rules.pii_search import PiiSearch
 
         return PiiSearch(self._kafka, self._nodes(), self._data_rules.of, self._data_rules.given)
 
     def rule_trial(self, call: AdminRequest, explainer: Explainer) -> RuleTrial:
-        from rivven.http.rule_trial import RuleTrial
+        from rivven.features.data_rules.dry_run import RuleTrial
 
         return RuleTrial(self._kafka, self._nodes().workers, self._rules_tried, call, explainer)
 
     @cached_property
     def _kafka(self) -> Kafka:
-        from rivven.http.console.kafka import Kafka
+        from rivven.http.relay.kafka import Kafka
 
         return Kafka(self._nodes(), self._metadata)
 
     async def ids_like_stored_names(self) -> list[str]:
         """Raises RivvenError if a live node cannot answer."""
-        from rivven.http.console.nodes import ListIdsLikeStoredNames
+        from rivven.http.relay.nodes import ListIdsLikeStoredNames
 
         nodes = self._metadata.image.nodes.alive | {self._config.node.id}
         answers = await asyncio.gather(*(self._nodes().ask(node, ListIdsLikeStoredNames()) for node in nodes))
@@ -152,7 +152,7 @@ class ConsoleParts:
 
     def _nodes(self) -> ConsoleNodes:
         """If the loop and the building thread come here at once, both get the first that was made."""
-        from rivven.http.console.nodes import ConsoleNodes
+        from rivven.http.relay.nodes import ConsoleNodes
 
         if not self._made:
             self._made.append(ConsoleNodes(*self._arguments))
@@ -160,7 +160,7 @@ class ConsoleParts:
 
 
 def _cache_indexes(s: Services) -> CacheIndexes:
-    from rivven.api.cache_index import CacheIndexes
+    from rivven.features.caches.index import CacheIndexes
 
     return CacheIndexes(s.handles, s.metadata, s.clock, s.config.limits.cache_memory_bytes)
 

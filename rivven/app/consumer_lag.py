@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from rivven.app.services import Services
 from rivven.cluster.links import Buffers, Call, Peer, decoded
-from rivven.cluster.metadata.rows import NO_LEADER
+from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.lag import LargestLags, Progress, TopicLag, lags_in

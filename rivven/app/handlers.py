@@ -40,7 +40,6 @@ from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
 from rivven.app.broker_facts import broker_facts
-from rivven.app.data_rules import LiveDataRules
 from rivven.app.identity import start_certificates
 from rivven.app.limiting import Limiting, record_limits
 from rivven.app.services import Services, Stage
@@ -54,14 +53,15 @@ from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.start import LiveDataRules
 from rivven.identity.service import load_mechanisms
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.api.bridged.readers import BridgeReaders
-    from rivven.api.data_rules.enforcer import Enforcer
     from rivven.api.topic_readers import TopicReaders
+    from rivven.features.bridges.serving.readers import BridgeReaders
+    from rivven.features.data_rules.enforcer import Enforcer
 
 
 def serve_kafka(s: Services) -> None:
@@ -109,7 +109,7 @@ def serve_kafka(s: Services) -> None:
 
 
 def _bridge_readers(s: Services) -> BridgeReaders:
-    from rivven.api.bridged.readers import BridgeReaders
+    from rivven.features.bridges.serving.readers import BridgeReaders
 
     readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail)
     s.tasks.spawn(readers.audit_each_minute(), "audit of bridged reads")
@@ -118,8 +118,8 @@ def _bridge_readers(s: Services) -> BridgeReaders:
 
 
 def _enforcer(s: Services) -> Enforcer:
-    from rivven.api.data_rules.enforcer import Enforcer
-    from rivven.api.data_rules.reports import Reports
+    from rivven.features.data_rules.enforcer import Enforcer
+    from rivven.features.data_rules.reports import Reports
 
     reports = Reports(s.trail, s.metrics, s.clock)
     s.on_stop(Stage.WORK, reports.flush)

@@ -81,7 +81,7 @@ async def _hand_over(s: Services, old: bytes, new: bytes) -> None:
 
 
 async def _seal_again(s: Services, old: bytes, new: bytes) -> None:
-    from rivven.bridges.credentials import seal_again
+    from rivven.features.bridges.credentials import seal_again
 
     await seal_again(s.metadata, old, new, os.urandom)
 
@@ -100,7 +100,7 @@ def open_realms(s: Services) -> None:
         s.tasks.spawn(policies.watch(), "policies of tenants")
 
     def source() -> RealmSource:
-        from rivven.app.realms import RealmBuilder  # Only tenants need it.
+        from rivven.features.tenants.realm_builder import RealmBuilder  # Only tenants need it.
 
         return RealmBuilder(s, policies)
 
@@ -113,7 +113,7 @@ def _judge_tokens(s: Services, realm: Realm | None) -> None:
     """A transform's token counts only while its deployment does, and a consent only within its regions."""
 
     def judge(origin: Credential) -> str | None:
-        from rivven.api.transform_rights import TransformRights  # Only transforms need it.
+        from rivven.features.transforms.rights import TransformRights  # Only transforms need it.
 
         if realm is None:
             root = TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)

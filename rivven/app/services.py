@@ -41,19 +41,19 @@ from rivven.tls.material import TlsMaterial
 from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
-    from rivven.api.tenant_jwts import TenantJwts
     from rivven.app.cluster import Cluster
-    from rivven.app.data_rules import LiveDataRules
-    from rivven.app.remote_parts import Remote
-    from rivven.bridges.service import BridgeService
     from rivven.cluster.links import Links, Membership
+    from rivven.features.bridges.service import BridgeService
+    from rivven.features.data_rules.start import LiveDataRules
+    from rivven.features.tenants.jwt import TenantJwts
+    from rivven.features.tiered_storage.parts import Remote
     from rivven.identity.oidc_service import Oidc
     from rivven.keys.agreed_secret import AgreedSecret
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
     from rivven.rights.meters import Meter
+    from rivven.rights.quota_allocator import ByRealm
     from rivven.rights.regions import RegionGuard
-    from rivven.rights.usage_book import ByRealm
 
 Stop = Callable[[], Awaitable[None] | None]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from rivven.audit.reading import EventFilter, parse
+from rivven.audit.event_reader import EventFilter, parse
 from rivven.audit.tail import read_first
 from rivven.audit.verify import READ_BYTES, UNFINISHED, Verifier, chain_files
 from rivven.log.files import File, Files, OsFiles

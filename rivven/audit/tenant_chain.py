@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import Final
 
 from rivven.audit.chain import Chain, Head, line_hash
+from rivven.audit.event_reader import parse
 from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact
-from rivven.audit.reading import parse
 from rivven.audit.signing import Signer
 from rivven.audit.tail import numbered
 

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import is_kept
 from rivven.cluster.waiting import Committed, CommitWaiters, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed

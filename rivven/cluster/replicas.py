@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import UUID
 
-from rivven.cluster.metadata.bridges import Mirror
-from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.mirrors.bridges import Mirror
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_kept, kept_name
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition

@@ -16,7 +16,7 @@ from rivven.remote.cutting import PieceCut, batch_mark, bytes_from, cut_piece, u
 from rivven.remote.head_writer import HeadWriter
 from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
 from rivven.remote.piece import describe, divide
-from rivven.remote.reading import RemoteReader
+from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 

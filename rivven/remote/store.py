@@ -59,7 +59,7 @@ class BucketChange(Enum):
 
 
 class WriteFence(Protocol):
-    """What is needed here of `cluster.tiering.fence.Fence`."""
+    """What is needed here of `features.tiered_storage.fence.Fence`."""
 
     admitted: bool
     superseded: bool

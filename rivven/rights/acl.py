@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.roles import Memberships, NoRoles, roles_of_subject
-from rivven.rights.rule_book import RuleBook, RuleSource, View
+from rivven.rights.rule_index import RuleBook, RuleSource, View
 from rivven.types import AclBinding, Operation, PatternType, ResourceType
 
 ENGINE = "acl"

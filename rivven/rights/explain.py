@@ -26,8 +26,8 @@ from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.acl import AclAuthorizer, AclSource, describe_rule
 from rivven.rights.advice import Adviser, Remedy
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
-from rivven.rights.cedar.book import Policy
 from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS as POLICY_ACTIONS
 from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, USER
 from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation

@@ -9,8 +9,8 @@ from rivven.config.policies import CedarConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.rights.cedar.binding import CedarMissing
-from rivven.rights.cedar.book import PoliciesRefused
 from rivven.rights.cedar.store import PolicyStore, ReloadObserver
+from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ROLE
 from rivven.rights.roles import RoleDirectory
 

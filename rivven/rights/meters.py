@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from rivven.errors import ErrorCode, RivvenError
+from rivven.rights.quota_allocator import Figures, RateUse, UsageGrant, UsageReport
 from rivven.rights.quotas import (
     BURST_S,
     FETCH_BYTES,
@@ -20,11 +21,10 @@ from rivven.rights.quotas import (
     WAIT_MAX_S,
     TokenBucket,
 )
-from rivven.rights.usage_book import Figures, RateUse, UsageGrant, UsageReport
 
 PRODUCE_RECORDS: Final = "producer_record_rate"
 BUSY_LOOP: Final = "busy_loop"
-"""The name of the throttle of `rights.crowding` in the metrics."""
+"""The name of the throttle of `features.tenants.usage.cpu_shares` in the metrics."""
 
 COUNTERS: Final[Mapping[str, str]] = {
     PRODUCE_BYTES: "produced_bytes",

@@ -13,7 +13,7 @@ from rivven.core.actions import Permit, WordError, check_role_name, grants_of, p
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.chain import SCOPE
 from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of
-from rivven.rights.rule_book import RuleBook, View
+from rivven.rights.rule_index import RuleBook, View
 from rivven.types import AclBinding, Operation, ResourceType
 
 ENGINE = "rbac"

@@ -13,9 +13,9 @@ from typing import Any
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
-from rivven.rights.cedar.book import Policy
 from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying
 from rivven.rights.cedar.evaluation import Asker, PolicyOutcome
+from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, GROUP, RESOURCES, ROLE, USER, is_valid
 from rivven.rights.chain import combine
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling

@@ -32,11 +32,11 @@ from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfig
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.quotas import AlterQuotas, QuotaAlteration, QuotaFamily
-from rivven.cluster.metadata.realms import NESTED, InRealm, Namespace, Realms, Tenant
+from rivven.cluster.metadata.registry.records import ConfigureSubject, DeleteVersions, SetSubjectMode
+from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.subject_records import ConfigureSubject, DeleteVersions, SetSubjectMode
-from rivven.cluster.metadata.subjects import Subjects
+from rivven.cluster.metadata.tenants.realms import NESTED, InRealm, Namespace, Realms, Tenant
 from rivven.cluster.metadata.tokens import RevokeToken, Tokens
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import ALWAYS

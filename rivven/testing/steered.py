@@ -19,9 +19,9 @@ from typing import Any
 
 from rivven.app.broker import Broker
 from rivven.cluster.metadata.commands import StoreScram
-from rivven.cluster.metadata.realm_quotas import quota_changes
-from rivven.cluster.metadata.realms import DEFAULT_NAMESPACE, CreateNamespace, CreateTenant, Tenant
 from rivven.cluster.metadata.roles import GrantRole
+from rivven.cluster.metadata.tenants.quotas import quota_changes
+from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE, CreateNamespace, CreateTenant, Tenant
 from rivven.config.models import Config
 from rivven.errors import RivvenError
 from rivven.groups.commands import DescribeGroup, GroupDescription, JoinGroup, LeaveGroup, Reshuffle

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from rivven.cluster.metadata.marks import MARKS_PER_STEP_MAX
+from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
 from rivven.text import json_text, visible
 from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.files import read_entries

@@ -9,8 +9,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from rivven.cluster.metadata.realm_quotas import quota_changes
-from rivven.cluster.metadata.realms import DEFAULT_NAMESPACE, QUOTAS, changed_quotas, check_name
+from rivven.cluster.metadata.tenants.quotas import quota_changes
+from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE, QUOTAS, changed_quotas, check_name
 from rivven.identity.passwords import require_complexity
 from rivven.identity.users import check_user_name
 from rivven.text import checked_region

@@ -24,8 +24,8 @@ EXCEPTIONS = {
     "rivven.api.repeated_produce": {ASKS},
     "rivven.api.idle_fetch": {ASKS},
     # They ask about the names of rules, which no request has.
-    "rivven.api.data_rules.topic_rules": {ASKS},
-    "rivven.api.transform_rights": {ASKS},
+    "rivven.features.data_rules.topic_rules": {ASKS},
+    "rivven.features.transforms.rights": {ASKS},
     # It serves other nodes, and only with ids that have passed the gate on one of them.
     "rivven.api.share.relay": {LOOKS_UP},
     # It counts a principal's partitions, and no name leaves it.

@@ -22,14 +22,14 @@ PURE = (
     "rivven.errors",
     "rivven.protocol*",
     "rivven.records*",
-    "rivven.bridges.batches",
+    "rivven.features.bridges.batches",
     "rivven.machine.state_machine",
     "rivven.cluster.metadata*",
     "!rivven.cluster.metadata.service",  # drives the machine
-    "!rivven.cluster.metadata.realm_metadata",  # the same service, as one realm sees it
+    "!rivven.cluster.metadata.tenants.view",  # the same service, as one realm sees it
     "!rivven.cluster.metadata.catching_up",  # waits for that service
-    "rivven.cluster.replication.following",
-    "rivven.cluster.replication.leading",
+    "rivven.cluster.replication.follower_state",
+    "rivven.cluster.replication.leader_state",
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
     "rivven.shards.pools",
@@ -40,8 +40,8 @@ PURE = (
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them
-    "!rivven.identity.issuer_guard",  # resolves the names of tenants' providers
-    "!rivven.identity.tenant_issuers",  # joins their keys to a tenant's metadata
+    "!rivven.features.tenants.issuer_guard",  # resolves the names of tenants' providers
+    "!rivven.features.tenants.issuers",  # joins their keys to a tenant's metadata
     "!rivven.identity.verification",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.session*",  # ends live sessions

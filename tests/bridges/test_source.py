@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager, closing, suppress
 import pytest
 import uvloop
 
-from rivven.bridges import batches, connection
-from rivven.bridges.connection import SourceFailed
-from rivven.bridges.properties import source_settings
-from rivven.bridges.source import SourceCluster
 from rivven.clock import SystemClock
+from rivven.features.bridges import batches, connection
+from rivven.features.bridges.connection import SourceFailed
+from rivven.features.bridges.properties import source_settings
+from rivven.features.bridges.source import SourceCluster
 from rivven.protocol import codec
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import ApiVersionsResponse, MetadataResponse

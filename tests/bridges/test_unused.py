@@ -12,7 +12,13 @@ from tests.shipped.tenants import admin_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
-UNUSED = ("rivven.remote", "rivven.backup", "rivven.bridges", "rivven.cluster.tiering", "rivven.api.bridged")
+UNUSED = (
+    "rivven.remote",
+    "rivven.features.tiered_storage.backup",
+    "rivven.features.bridges",
+    "rivven.cluster.tiering",
+    "rivven.features.bridges.serving",
+)
 PROGRAM = f"""#!{sys.executable}
 import sys
 

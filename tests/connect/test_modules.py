@@ -209,9 +209,12 @@ def test_the_largest_module_is_stored_encrypted_and_outlasts_a_crash(broker, adm
 
 
 def test_neither_the_broker_nor_its_admin_api_imports_what_only_modules_need():
-    script = "import sys, rivven.app.broker, rivven.http.admin.catalogue; print(*sys.modules)"
+    script = "import sys, rivven.app.broker, rivven.app.routes; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
-    assert not {"wasmtime", *select("rivven_keys.wasm_signatures", "rivven.http.wasm_modules")} & set(loaded)
+    assert not {
+        "wasmtime",
+        *select("rivven_keys.wasm_signatures", "rivven.features.transforms.modules"),
+    } & set(loaded)
 
 
 @pytest.mark.nightly

@@ -10,8 +10,8 @@ from msgspec import msgpack
 
 from rivven.audit import jobs
 from rivven.audit.chain import line_hash
+from rivven.audit.event_reader import EventFilter
 from rivven.audit.file_sink import DIGITS
-from rivven.audit.reading import EventFilter
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker

@@ -64,7 +64,7 @@ USES = {
                 server={"tls": {"cert_path": "tls.crt", "key_path": "tls.key"}},
                 auth={"oidc": {"issuers": [{"issuer": NOWHERE, "audiences": ["rivven"]}]}},
             ),
-            "from rivven.identity.tenant_issuers import check_issuer; check_issuer(None, (), False)",
+            "from rivven.features.tenants.issuers import check_issuer; check_issuer(None, (), False)",
         ],
         "pkcs11": [key_source("pkcs11", module="/none.so", token="t", pin="env:HOME")],
         "postgres": [runner(sources={"shop": {"connector": "postgres-cdc", "config": DATABASE}})],

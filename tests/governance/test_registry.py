@@ -459,11 +459,11 @@ def test_normalizing_makes_one_schema_of_two_spellings(http):
 
 
 def test_neither_the_broker_nor_its_admin_api_imports_the_registry():
-    code = "import sys, rivven.app.broker, rivven.http.admin.application, rivven.http.admin.catalogue"
+    code = "import sys, rivven.app.broker, rivven.http.admin.application, rivven.app.routes"
     done = subprocess.run(
         [sys.executable, "-c", f"{code}; print(*sys.modules)"], capture_output=True, text=True, check=True
     )
-    unwanted = (*select("rivven.http.registry"), "avro", "fastavro", "grpc_tools", "jsonschema_rs")
+    unwanted = (*select("rivven.features.registry"), "avro", "fastavro", "grpc_tools", "jsonschema_rs")
     assert [name for name in done.stdout.split() if name.startswith(unwanted)] == []
 
 

@@ -50,24 +50,28 @@ WAYS = {
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
     "transform output": Way("rivven_connect.transforming"),
     "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
-    "bridge in": Way("rivven.bridges.comparison, rivven.bridges.copy, rivven.bridges.fetching"),
+    "bridge in": Way(
+        "rivven.features.bridges.comparison, rivven.features.bridges.partition_mirror, rivven.features.bridges.fetcher"
+    ),
     "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
     "share group": Way(
-        "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.reading,"
+        "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.partition_reader,"
         " rivven.api.share.rows"
     ),
     "console search": Way("rivven.http.console.messages, POST /console/api/topics/{topic}/search"),
-    "cache get": Way("rivven.http.caches, rivven.api.cache_index, GET /v1/caches/{cache}/{key}"),
-    "rules test": Way("rivven.http.rule_sample, POST /v1/rules/test"),
-    "rules scan": Way("rivven.http.pii_search, GET /v1/rules/scan/{topic}"),
+    "cache get": Way(
+        "rivven.features.caches.service, rivven.features.caches.index, GET /v1/caches/{cache}/{key}"
+    ),
+    "rules test": Way("rivven.features.data_rules.sample, POST /v1/rules/test"),
+    "rules scan": Way("rivven.features.data_rules.pii_search, GET /v1/rules/scan/{topic}"),
     "transform input": Way(),
     "import": Way("POST /v1/exports"),
-    "bridge out": Way("rivven.api.bridged.readers"),
+    "bridge out": Way("rivven.features.bridges.serving.readers"),
     "log dump": Way("rivven_cli.log", ((ON_READ, "masks on read do not apply"),)),
     "fetch from the bucket": Way("rivven.remote.remote_log"),
     "objects in the bucket": Way("rivven.remote.cutting", ((ON_READ, "goes to the bucket unencrypted"),)),
-    "restore": Way("rivven.backup.logs"),
+    "restore": Way("rivven.features.tiered_storage.backup.logs"),
     "undone deletion": Way("POST /v1/deleted-topics/{topic}/restore"),
 }
 
@@ -78,12 +82,12 @@ NO_WAYS = {
     "They look at sizes, offsets and times.": "rivven.api.offsets, rivven.api.throttling, rivven.api.tracing,"
     " rivven.cluster.tiering.part",
     "They copy between replicas; test_canary_in_a_cluster.py reads from those.": (
-        "rivven.cluster.replication.feeding, rivven.cluster.replication.fetcher,"
-        " rivven.cluster.replication.leader, rivven.cluster.replication.mending,"
+        "rivven.cluster.replication.follower_reads, rivven.cluster.replication.fetcher,"
+        " rivven.cluster.replication.leader, rivven.cluster.replication.follower_truncation,"
         " rivven.cluster.replication.replica"
     ),
     "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
-    " rivven.app.tenant_audit_topics, rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
+    " rivven.features.tenants.audit.topics, rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It is an ordinary client.": "rivven_cli.bench_sockets",
     "They name a topic, and neither take nor give a record.": (

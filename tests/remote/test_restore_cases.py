@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from rivven.backup.inspection import LISTED_MAX
+from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
 from rivven_client.admin import path
 from tests.bridges.sites import Site
 from tests.conformance.client import Client
@@ -315,7 +315,7 @@ def drop_tombstones(node, *left):
 
 def test_a_compacted_topic_returns_from_its_daily_replacement_without_what_was_deleted(node, tmp_path):
     node.change(broker=CLEANING)
-    hurried(node, "rivven.cluster.tiering.service", "SWEEP_INTERVAL_MS")
+    hurried(node, "rivven.features.tiered_storage.service", "SWEEP_INTERVAL_MS")
     with admin_of(node) as admin:
         admin.create_topic("stock", partitions=1, settings=EAGER)
         for key, written in ((b"apples", ORDERS), (b"pears", [*ORDERS, None])):
@@ -338,7 +338,7 @@ def test_verify_goes_on_over_many_answers_and_unknown_objects_hide_no_damage(sea
         wait_for_backup(node)
     with admin_of(node) as admin:
         whole = admin.verify_remote("orders")
-    hurried(node, "rivven.backup.inspection", "VERIFY_SECONDS")
+    hurried(node, "rivven.features.tiered_storage.backup.inspection", "VERIFY_SECONDS")
     assert api_of(node).post(path("remote", "verify"), {"topic": "orders"})["next"]
     with admin_of(node) as admin:
         assert admin.verify_remote("orders") == whole and whole["objects"] == 3

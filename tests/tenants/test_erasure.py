@@ -207,7 +207,7 @@ def test_a_withdrawn_key_stops_only_its_tenant(tmp_path):
             acme, zeta = (make_tenant(broker, name, key=name) for name in ("acme", "zeta"))
             filled(acme), filled(zeta)
             vault.fault("/acme", *DENIED)
-            broker.program = patched(broker, "rivven.app.tenant_audit", "TENANT_EVENTS_MAX", "2")
+            broker.program = patched(broker, "rivven.features.tenants.audit.writer", "TENANT_EVENTS_MAX", "2")
             broker.restart()
             with Client(acme.connection()) as client:
                 assert client.produce("orders", batch(b"x")).error_code == ErrorCode.KAFKA_STORAGE_ERROR
@@ -229,7 +229,7 @@ def test_a_withdrawn_key_stops_only_its_tenant(tmp_path):
 
 
 STEPS = {
-    "begun": "rivven.app.tenant_endings:RealmEndings._advance",
+    "begun": "rivven.features.tenants.deletion:RealmEndings._advance",
     "topics deleted": "rivven.transactions.coordinator:TransactionCoordinator.clear",
     "transactions cleared": "rivven.groups.service:GroupCoordinator.clear",
     "groups cleared": "rivven.keys.topic_shredding:TopicShredding.shred_tenant",

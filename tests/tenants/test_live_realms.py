@@ -14,8 +14,14 @@ from rivven.api.rules import Reach, Self_
 from rivven.app.broker import Broker
 from rivven.cluster.metadata.commands import CreateAcls, StoreScram
 from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.realms import ChangeTenant, CreateNamespace, CreateTenant, DropRealm, Tenant
 from rivven.cluster.metadata.roles import GrantRole
+from rivven.cluster.metadata.tenants.realms import (
+    ChangeTenant,
+    CreateNamespace,
+    CreateTenant,
+    DropRealm,
+    Tenant,
+)
 from rivven.config.load import load
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.token_service import TokenTerms
@@ -84,7 +90,7 @@ async def test_a_thousand_idle_tenants_build_nothing_and_take_little_memory(tmp_
 
 
 async def test_the_namespaces_of_a_tenant_share_one_bound_on_remembered_decisions(tmp_path, monkeypatch):
-    monkeypatch.setattr("rivven.app.realms.KNOWN_MAX", 50)
+    monkeypatch.setattr("rivven.features.tenants.realm_builder.KNOWN_MAX", 50)
 
     def remembered(realm):
         books = (engine.book for engine in realm.chain.engines.values())
@@ -101,7 +107,13 @@ async def test_the_namespaces_of_a_tenant_share_one_bound_on_remembered_decision
 
 
 def test_a_broker_imports_none_of_this_by_itself():
-    modules = set(select("rivven.app.realms", "rivven.api.realm_logins", "rivven.rights.wall"))
+    modules = set(
+        select(
+            "rivven.features.tenants.realm_builder",
+            "rivven.features.tenants.logins",
+            "rivven.features.tenants.isolation",
+        )
+    )
     code = f"import sys, rivven.app.broker; assert not {modules} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", code], check=True)
 

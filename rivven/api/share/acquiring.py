@@ -8,7 +8,7 @@ from contextlib import suppress
 from rivven.api.fetch import MAX_WAIT_MS
 from rivven.api.memory import MemoryBudget
 from rivven.api.share.answer import Answer
-from rivven.api.share.reading import Found, Reading
+from rivven.api.share.partition_reader import Found, Reading
 from rivven.api.share.relay import Relay
 from rivven.api.share.sessions import ShareSession
 from rivven.api.topic_handle import TopicHandles

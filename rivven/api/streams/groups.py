@@ -9,8 +9,8 @@ from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
 from rivven.api.group_members import MemberRequests
 from rivven.api.rules import DESCRIBE_TOPIC
+from rivven.api.streams.heartbeat_parser import read_heartbeat
 from rivven.api.streams.internal_topics import InternalTopics
-from rivven.api.streams.reading import read_heartbeat
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
 from rivven.core.turns import this_turn

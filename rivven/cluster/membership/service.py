@@ -13,11 +13,11 @@ from msgspec import msgpack, structs
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.cluster.membership.disk_survey import DiskSurvey
-from rivven.cluster.membership.greeting import ANSWER_SECONDS, Greeter, failure_of, raise_if_final
-from rivven.cluster.membership.hearing import Hearing
+from rivven.cluster.membership.handshake import ANSWER_SECONDS, Greeter, failure_of, raise_if_final
 from rivven.cluster.membership.heartbeats import HEARTBEAT_SECONDS, Heartbeats
 from rivven.cluster.membership.member_file import MemberFile
 from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
+from rivven.cluster.membership.propagation import Hearing
 from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.supervisor import Supervisor
 from rivven.cluster.metadata.commands import InitialiseCluster

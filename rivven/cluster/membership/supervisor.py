@@ -16,14 +16,14 @@ from msgspec.structs import replace
 
 from rivven.clock import Clock
 from rivven.cluster.links import Links, Quorum, QuorumMember
-from rivven.cluster.membership.greeting import Greeter
+from rivven.cluster.membership.handshake import Greeter
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
 from rivven.cluster.metadata.assignment import DEFAULT_COPIES, Assigner
 from rivven.cluster.metadata.nodes import Node, node_of
+from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.placement import ElectLeaders, FenceNode, PartitionId, Reassign, SettleRows
-from rivven.cluster.metadata.rows import PartitionRow, without
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Topic, TopicConfigsChanged, Topics
 from rivven.config.cluster import ClusterConfig
 from rivven.core.tasks import Tasks

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.disks import DiskRoom, Disks
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.errors import ErrorCode, RivvenError
 

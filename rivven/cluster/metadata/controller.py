@@ -6,15 +6,15 @@ from collections.abc import Iterable
 from typing import Any
 
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
-from rivven.cluster.metadata.inheritance_endings import ended_inheritances
-from rivven.cluster.metadata.mark_endings import ended_marks
-from rivven.cluster.metadata.realm_topics import check_stored_names
+from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
+from rivven.cluster.metadata.mirrors.inherited_cleanup import ended_inheritances
+from rivven.cluster.metadata.ownership.cleanup import ended_marks
 from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.metadata.tenant_keys import with_tenant_key
+from rivven.cluster.metadata.tenants.keys import with_tenant_key
+from rivven.cluster.metadata.tenants.topics import check_stored_names
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.machine.state_machine import JournalRecord, Outcome, Wake
 

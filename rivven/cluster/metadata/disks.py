@@ -10,7 +10,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.partition_state import PartitionRow
 
 MARGIN_PERCENT = 5
 """Moves leave a disk this far below full, so that it does not have to be relieved at once."""

@@ -22,7 +22,7 @@ from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, Dele
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.nodes import UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
-from rivven.cluster.metadata.realms import NESTED
+from rivven.cluster.metadata.tenants.realms import NESTED
 from rivven.cluster.metadata.topics import Topic
 from rivven.errors import ErrorCode, RivvenError
 

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
-from rivven.cluster.metadata.rows import PartitionRow
 from rivven.cluster.metadata.topics import Placed, Topic, TopicConfigsChanged, TopicDeleted, Topics
 
 KEY_SETTING = "encryption.key"

@@ -10,17 +10,17 @@ from typing import Any
 from msgspec import json
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.bridges import MirrorDropped
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.mark_endings import ended_marks
+from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
-from rivven.cluster.metadata.realms import KEPT_PARTITIONS, RealmEvent
-from rivven.cluster.metadata.sharing import ExportDropped, Sharing
-from rivven.cluster.metadata.subject_records import in_context
-from rivven.cluster.metadata.subjects import Subjects
+from rivven.cluster.metadata.ownership.cleanup import ended_marks
+from rivven.cluster.metadata.registry.records import in_context
+from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS, RealmEvent
+from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
 from rivven.cluster.metadata.topic_names import kept_name
 from rivven.cluster.metadata.topics import (
     CLUSTER_PARTITIONS_MAX,

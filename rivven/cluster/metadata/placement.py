@@ -14,15 +14,15 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import rows
+from rivven.cluster.metadata import partition_state as rows
 from rivven.cluster.metadata.assignment import check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, RowRules, without
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, RowRules, without
 from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
 from rivven.config.broker_settings import synonyms_of
 from rivven.config.topic_settings import TOPIC_DEFAULTS

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.rows import PartitionRow, without
+from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 

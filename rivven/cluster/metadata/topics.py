@@ -36,7 +36,7 @@ from rivven.cluster.metadata.config_changes import (
 )
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
-from rivven.cluster.metadata.rows import PartitionRow, RowRules, first_row, pack_rows, unpack_rows
+from rivven.cluster.metadata.partition_state import PartitionRow, RowRules, first_row, pack_rows, unpack_rows
 from rivven.cluster.metadata.topic_names import (
     RESERVED_TOPICS,
     TRANSACTION_TOPIC,

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from rivven.cluster.links import Membership
+from rivven.cluster.metadata.partition_state import without
 from rivven.cluster.metadata.placement import FailReplicas
-from rivven.cluster.metadata.rows import without
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import following
+from rivven.cluster.replication import follower_state as following
 from rivven.cluster.replication.backlog import Backlog, named
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks

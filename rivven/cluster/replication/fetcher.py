@@ -14,7 +14,8 @@ from itertools import islice
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Links
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import following, mending
+from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import follower_truncation as mending
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_answer, encode
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks

@@ -15,8 +15,8 @@ from itertools import islice
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Peer
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.replication.feeding import READ_BYTES, Feed, SharedReads
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.follower_reads import READ_BYTES, Feed, SharedReads
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_request, encode_parts
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ByteAccounts, CopyRates

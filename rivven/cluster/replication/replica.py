@@ -9,7 +9,7 @@ from typing import Protocol
 from uuid import UUID
 
 from rivven.cluster.partition import Partition
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.waiting import Committed, CommitWaiters
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.log.batch_search import ReadResult

@@ -16,9 +16,9 @@ from contextlib import suppress
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Links, Membership
 from rivven.cluster.metadata.nodes import NodeChanged
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import AlterSynced
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.partition import Partition
@@ -27,7 +27,7 @@ from rivven.cluster.replication.backlog import Backlog, named
 from rivven.cluster.replication.damage import Damage
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import CopyRates
 from rivven.core.tasks import Tasks

@@ -15,8 +15,8 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.partition_state import NO_LEADER, without
 from rivven.cluster.metadata.placement import PartitionId
-from rivven.cluster.metadata.rows import NO_LEADER, without
 from rivven.cluster.metadata.topics import Topic
 
 BURST_SECONDS = 1.0

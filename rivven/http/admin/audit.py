@@ -9,7 +9,7 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.audit.reading import EventFilter
+from rivven.audit.event_reader import EventFilter
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Route
 from rivven.http.admin.services import AuditServices, TenantServices

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.assignment import DEFAULT_COPIES, check_replicas
 from rivven.cluster.metadata.balance import Move, plan_copies, plan_rebalance
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
+from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.placement import (
     DrainNode,
     ElectLeaders,
@@ -23,7 +24,6 @@ from rivven.cluster.metadata.placement import (
     RemoveNode,
     ReplaceNode,
 )
-from rivven.cluster.metadata.rows import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import STORED_CHARACTERS_MAX
 from rivven.cluster.metadata.topics import Topic, Topics

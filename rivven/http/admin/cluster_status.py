@@ -14,7 +14,7 @@ from rivven.cluster.metadata.assignment import DEFAULT_COPIES
 from rivven.cluster.metadata.balance import is_stalled
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.config.values import Address

@@ -13,9 +13,10 @@ from pydantic import Field
 
 from rivven.api.rules import Filter, Reach
 from rivven.cluster.change_feed import ChangeFeed
-from rivven.cluster.metadata import acls, nodes, quotas, realms, roles, topics, users
+from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants import realms
 from rivven.http.admin.large_answers import JSON, require_on_topics, with_items
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route

@@ -7,8 +7,8 @@ from pydantic import BaseModel, Field
 from rivven.api.rules import Permission, Reach
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.rights.cedar.book import Policy
 from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation
 

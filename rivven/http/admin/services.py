@@ -26,25 +26,25 @@ from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
-    from rivven.api.tenant_jwts import TenantJwts
-    from rivven.audit.reading import EventFilter
-    from rivven.backup.inspection import RemoteInspection
-    from rivven.bridges.service import BridgeService
+    from rivven.audit.event_reader import EventFilter
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
     from rivven.cluster.metadata.audit_heads import AuditKey
+    from rivven.features.bridges.service import BridgeService
+    from rivven.features.caches.service import CacheEntry
+    from rivven.features.data_rules.dry_run import RuleTrial
+    from rivven.features.data_rules.pii_search import PiiSearch
+    from rivven.features.data_rules.review import RuleReview
+    from rivven.features.tenants.jwt import TenantJwts
+    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+    from rivven.features.transforms.modules import WasmService
     from rivven.http.admin.routes import AdminRequest
-    from rivven.http.caches import CacheEntry
-    from rivven.http.console.kafka import Kafka
-    from rivven.http.console.nodes import ConsoleNodes
-    from rivven.http.pii_search import PiiSearch
-    from rivven.http.rule_review import RuleReview
-    from rivven.http.rule_trial import RuleTrial
-    from rivven.http.wasm_modules import WasmService
+    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.nodes import ConsoleNodes
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.explain import Explainer
+    from rivven.rights.quota_allocator import ByRealm
     from rivven.rights.regions import RegionGuard
-    from rivven.rights.usage_book import ByRealm
 
 
 class ListenerView(Struct, frozen=True):

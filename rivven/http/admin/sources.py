@@ -116,7 +116,7 @@ class SourceRoutes:
 
     async def _tell_all_nodes(self, call: AdminRequest, facts: SourceFacts | None) -> None:
         """A node that misses a report gets the next one."""
-        from rivven.http.console.nodes import KeepSource
+        from rivven.http.relay.nodes import KeepSource
         from rivven.telemetry.source_board import SourceKey
 
         self._require_level()

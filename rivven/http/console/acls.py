@@ -13,7 +13,7 @@ from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
-from rivven.http.console.kafka import RELAYED, Kafka, checked
+from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import WILDCARD, AclBinding, Operation

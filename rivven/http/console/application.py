@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 
 from rivven.api.rules import Reach
-from rivven.cluster.metadata.realms import DEFAULT_NAMESPACE
+from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.application import Router, problem_response
 from rivven.http.admin.authentication import BEARER, RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch

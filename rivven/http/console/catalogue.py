@@ -10,6 +10,7 @@ from pydantic import Field
 from rivven.api.rules import Filter, Reach, Self_
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata.image import DECLARED
+from rivven.features.registry import console as subjects
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
@@ -21,13 +22,12 @@ from rivven.http.console import (
     overview,
     quotas,
     records,
-    subjects,
     topics,
     transactions,
 )
 from rivven.http.console.answers import ROWS_MAX, answer, rights
-from rivven.http.console.kafka import Kafka
-from rivven.http.console.nodes import ConsoleNodes
+from rivven.http.relay.kafka import Kafka
+from rivven.http.relay.nodes import ConsoleNodes
 from rivven.identity.token_service import may_manage_tokens
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 

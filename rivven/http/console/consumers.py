@@ -16,7 +16,7 @@ from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded import read_assignment
 from rivven.groups.lag import lag_of
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.console.kafka import Kafka, Place, checked, stored_topic
+from rivven.http.relay.kafka import Kafka, Place, checked, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of

@@ -30,7 +30,7 @@ from rivven.http.console.answers import (
     rights,
 )
 from rivven.http.console.consumers import Consumers, Offsets
-from rivven.http.console.kafka import PARTITIONS_PER_REQUEST, RELAYED, Kafka, checked, places_of, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, RELAYED, Kafka, checked, places_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType

@@ -19,12 +19,12 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.rules import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.registry.console import MessageSchemas
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
-from rivven.http.console.kafka import Kafka, checked, places_of, stored_topic
-from rivven.http.console.subjects import MessageSchemas
+from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
 from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -8,14 +8,14 @@ from functools import partial
 from pydantic import Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.audit.reading import EventFilter, is_notable
+from rivven.audit.event_reader import EventFilter, is_notable
 from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, root_only
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.admin.services import TenantServices
 from rivven.http.console.answers import ROWS_MAX, ListQuery, answer
-from rivven.http.console.nodes import (
+from rivven.http.relay.nodes import (
     ConsoleNodes,
     EndSession,
     ListExpiries,

@@ -12,8 +12,8 @@ from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Raw, Route
 from rivven.http.console.answers import answer
-from rivven.http.console.kafka import Kafka, checked
-from rivven.http.console.nodes import ConsoleNodes, ReadHistory
+from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.nodes import ConsoleNodes, ReadHistory
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.telemetry.history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step

@@ -12,7 +12,7 @@ from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import ListQuery, Name, answer, paged
-from rivven.http.console.kafka import RELAYED, Kafka, checked
+from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 

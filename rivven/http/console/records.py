@@ -7,16 +7,16 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.cluster.metadata.subject_records import RegistryRefusal, in_context
+from rivven.cluster.metadata.registry.records import RegistryRefusal, in_context
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.features.registry.view import RegistryView
 from rivven.http.admin.hygiene import BODY_BYTES_MAX
 from rivven.http.admin.large_answers import JSON, with_items
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
-from rivven.http.console.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
-from rivven.http.registry.view import RegistryView
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
 from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

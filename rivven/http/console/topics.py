@@ -31,8 +31,8 @@ from rivven.http.console.answers import (
     rights,
 )
 from rivven.http.console.consumers import Consumers
-from rivven.http.console.kafka import RELAYED, Kafka, Place, checked, places_of, stored_topic
 from rivven.http.console.rates import SHORTEST_SECONDS, TopicRates
+from rivven.http.relay.kafka import RELAYED, Kafka, Place, checked, places_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType

@@ -14,8 +14,8 @@ from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import ListQuery, Name, answer, paged
-from rivven.http.console.kafka import Kafka, checked
-from rivven.http.console.nodes import AbortOngoing, ConsoleNodes
+from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.nodes import AbortOngoing, ConsoleNodes
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of

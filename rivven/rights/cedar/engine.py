@@ -17,9 +17,9 @@ from typing import Any
 
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject, Verdict
 from rivven.rights.cedar import binding
-from rivven.rights.cedar.book import Policy, PolicyBook
 from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome
 from rivven.rights.cedar.expressions import Json, without_resource
+from rivven.rights.cedar.validated_policies import Policy, PolicyBook
 from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, RESOURCES, USER, is_valid
 from rivven.rights.roles import Memberships
 from rivven.text import is_address

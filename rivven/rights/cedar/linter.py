@@ -11,7 +11,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from rivven.rights.cedar.book import Policy, PolicyProblem
+from rivven.rights.cedar.validated_policies import Policy, PolicyProblem
 from rivven.rights.cedar.vocabulary import ACTIONS, RESOURCES, USER
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, ResourceType

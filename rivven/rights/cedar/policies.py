@@ -11,9 +11,9 @@ from typing import Any
 from rivven.config.strict_yaml import YamlProblem, decoded
 from rivven.core.unfinished import Unfinished, check_finished
 from rivven.rights.cedar import binding
-from rivven.rights.cedar.book import PoliciesRefused, PolicyBook, PolicyProblem, parse_book
 from rivven.rights.cedar.nesting import NestedTooDeep, check_schema
 from rivven.rights.cedar.statements import line_of
+from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyBook, PolicyProblem, parse_book
 from rivven.rights.cedar.vocabulary import schema_text
 
 SUFFIX = ".cedar"

@@ -13,18 +13,18 @@ from rivven.cluster.metadata import forwarding
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateAcls, RemoveAcls
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.realms import CreateNamespace, CreateTenant, InRealm, Realms, Tenant
 from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
+from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Realms, Tenant
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.actions import RBAC_ACTIONS, Permit, parse_policy
 from rivven.errors import ErrorCode, RivvenError
-from rivven.rights import delegation
+from rivven.features.tenants import delegation
+from rivven.features.tenants.rbac import NotDelegated, TenantRules
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
-from rivven.rights.tenant_rules import NotDelegated, TenantRules
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.seeds import seeds
 

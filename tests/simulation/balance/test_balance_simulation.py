@@ -5,7 +5,8 @@ from collections import Counter
 
 import pytest
 
-from rivven.cluster.metadata import auto_balance, balance, rows
+from rivven.cluster.metadata import auto_balance, balance
+from rivven.cluster.metadata import partition_state as rows
 from rivven.cluster.metadata.auto_balance import AutoBalance
 from rivven.cluster.metadata.disks import DiskRoom
 from tests.seeds import seeds

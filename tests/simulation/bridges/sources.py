@@ -6,9 +6,9 @@ import asyncio
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from rivven.bridges.connection import SourceFailed
-from rivven.bridges.source import LATEST
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.connection import SourceFailed
+from rivven.features.bridges.source import LATEST
 from rivven.protocol.messages import FetchResponse, MetadataResponse
 from rivven.records.batch import CODEC_MASK, Record, build_batch, parse_header, seal_batch
 from rivven.records.control import Marker, build_marker

@@ -9,13 +9,13 @@ from uuid import UUID
 
 import pytest
 
-from rivven.bridges import batches, comparison
-from rivven.bridges.comparison import KeyComparison
-from rivven.bridges.copy import PartitionCopy
-from rivven.cluster.metadata.bridges import Bridges, Mirror
+from rivven.cluster.metadata.mirrors.bridges import Bridges, Mirror
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.errors import RivvenError
+from rivven.features.bridges import batches, comparison
+from rivven.features.bridges.comparison import KeyComparison
+from rivven.features.bridges.partition_mirror import PartitionCopy
 from rivven.log.offline.verify import verify
 from rivven.records.batch import (
     LOCAL_PRODUCER_IDS,

@@ -7,12 +7,12 @@ import errno
 from types import SimpleNamespace
 from uuid import UUID
 
-from rivven.bridges.mirroring import Mirroring
-from rivven.bridges.rule_check import RuleCheck
-from rivven.cluster.metadata.bridges import Bridge, Bridges, CreateBridge, ForMirror, MoveBridge
 from rivven.cluster.metadata.commands import CreateTopic
+from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges, CreateBridge, ForMirror, MoveBridge
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.features.bridges.mirroring import Mirroring
+from rivven.features.bridges.rule_check import RuleCheck
 from rivven.log.worker_jobs import find_job
 from rivven.records.batch import iterate_batches, read_records
 from rivven.records.control import read_marker

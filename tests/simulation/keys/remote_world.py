@@ -15,15 +15,15 @@ from rivven.cluster.metadata import placement
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.remote_keys import PartitionResealed, RenewRemoteKey, round_of
-from rivven.cluster.metadata.rows import PartitionRow
 from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.keys.partition_keys import PartitionKeys
-from rivven.keys.remote_keeper import RemoteKeyKeeper
-from rivven.keys.resealing import reseal
+from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+from rivven.features.tiered_storage.partition_keys import PartitionKeys
+from rivven.features.tiered_storage.reencryption import reseal
 from rivven.keys.store_copy import StoreCopies
 from rivven.log.encryption.sealing import open_frame, seal_batch
 from rivven.remote.bucket import Conflict

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import remote_keys
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
-from rivven.keys import partition_keys, remote_keeper
+from rivven.features.tiered_storage import key_manager as remote_keeper
+from rivven.features.tiered_storage import partition_keys
 from tests.seeds import seeds
 from tests.simulation.keys.remote_world import World
 

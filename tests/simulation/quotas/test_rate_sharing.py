@@ -11,7 +11,7 @@ import pytest
 from msgspec import msgpack
 
 from rivven.rights.meters import SUMS, Meters
-from rivven.rights.usage_book import UsageBook, UsageGrant, UsageReport
+from rivven.rights.quota_allocator import UsageBook, UsageGrant, UsageReport
 from tests.seeds import seeds
 
 SEEDS = seeds(10)

@@ -26,10 +26,10 @@ from rivven.cluster.metadata import placement as p
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, NodeChanged, Nodes
-from rivven.cluster.metadata.rows import NO_LEADER, PartitionRow, pack_rows, unpack_rows
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.topics import Placed, TopicCreated
-from rivven.cluster.replication import following
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Diverged, Position, Restart
 from rivven.errors import RivvenError
 from rivven.log.compaction.swap import raised_mark

@@ -12,7 +12,8 @@ import pytest
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
-from rivven.cluster.replication import feeding, leader, messages
+from rivven.cluster.replication import follower_reads as feeding
+from rivven.cluster.replication import leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names

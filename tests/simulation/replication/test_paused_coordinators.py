@@ -14,7 +14,7 @@ from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.placement import Reassign
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.replication.leader import Leader
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Hurry, decode_request
 from rivven.cluster.replication.replica import Replica
 from rivven.errors import RivvenError

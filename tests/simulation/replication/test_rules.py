@@ -8,9 +8,11 @@ from collections import Counter
 
 import pytest
 
-from rivven.cluster.metadata import placement, rows
-from rivven.cluster.replication import following, leading
-from rivven.cluster.replication.leading import Leadership
+from rivven.cluster.metadata import partition_state as rows
+from rivven.cluster.metadata import placement
+from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import leader_state as leading
+from rivven.cluster.replication.leader_state import Leadership
 from rivven.log.compaction.swap import raised_mark
 from tests.seeds import seeds
 from tests.simulation.replication.rules import KINDS, PARTITION, World

@@ -82,7 +82,7 @@ async def miss_a_marker(world):
 
 def test_a_follower_that_missed_a_dropped_marker_begins_anew(monkeypatch):
     World().run(miss_a_marker)
-    monkeypatch.setattr("rivven.cluster.replication.leading.misses_tombstones", lambda *_: False)
+    monkeypatch.setattr("rivven.cluster.replication.leader_state.misses_tombstones", lambda *_: False)
     with pytest.raises(AssertionError, match="the copies differ"):
         World().run(miss_a_marker)
 
@@ -104,6 +104,6 @@ def test_a_copy_of_a_log_whose_marker_was_given_up_shows_no_aborted_record(monke
         await assert_all_show(world, b"plain", b"yes")
 
     World().run(copy_after_repair)
-    monkeypatch.setattr("rivven.cluster.replication.feeding.emptied", lambda _, batches: batches)
+    monkeypatch.setattr("rivven.cluster.replication.follower_reads.emptied", lambda _, batches: batches)
     with pytest.raises(AssertionError, match="the copies differ"):
         World().run(copy_after_repair)

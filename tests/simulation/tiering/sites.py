@@ -7,18 +7,18 @@ from types import SimpleNamespace
 from typing import NamedTuple
 from uuid import UUID
 
-from rivven.app.restored_directory import _restore_logs
-from rivven.backup import objects
-from rivven.backup.founding import restored_events
-from rivven.backup.inspection import RemoteInspection
-from rivven.backup.restoring import Restoration
-from rivven.backup.survey import Unreported
-from rivven.backup.writer import BackupWriter, StoreCopy
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+from rivven.features.tiered_storage.backup.new_cluster import restored_events
+from rivven.features.tiered_storage.backup.restoration import Restoration
+from rivven.features.tiered_storage.backup.restored_directory import _restore_logs
+from rivven.features.tiered_storage.backup.survey import Unreported
+from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.log.directory import LogDirectory
 from rivven.machine.journal_frames import records_of
 from rivven.records.batch import iterate_batches, read_records

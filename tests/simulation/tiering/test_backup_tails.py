@@ -7,9 +7,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from rivven.backup.former_folders import FormerFolders
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.errors import RivvenError
+from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 from rivven.remote.bucket import NoVerdict
 from tests.simulation.tiering.test_sweeps import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld

@@ -6,10 +6,10 @@ import math
 
 import pytest
 
-from rivven.backup.inspection import RemoteInspection
 from rivven.cluster.metadata.bucket_fence import BucketFence
-from rivven.cluster.tiering import fence
-from rivven.cluster.tiering.fence import Fence
+from rivven.features.tiered_storage import fence
+from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+from rivven.features.tiered_storage.fence import Fence
 from rivven.remote.store import BucketChange, RemoteStore
 from tests.seeds import seeds
 from tests.simulation.tiering.operating import Operator
@@ -24,7 +24,7 @@ def _no_real_threads(monkeypatch):
 
     monkeypatch.setattr("asyncio.to_thread", at_once)
     monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
-    monkeypatch.setattr("rivven.cluster.tiering.service.RETRY_SECONDS_MAX", 1)
+    monkeypatch.setattr("rivven.features.tiered_storage.service.RETRY_SECONDS_MAX", 1)
 
 
 @pytest.mark.slow

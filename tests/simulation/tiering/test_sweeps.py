@@ -6,7 +6,7 @@ import asyncio
 
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.tiering.fence import POLL_SECONDS
+from rivven.features.tiered_storage.fence import POLL_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_KEY
 from tests.simulation.tiering.world import TieredWorld
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.tiering import skipping
+from rivven.cluster.tiering import replica_bootstrap as skipping
 from rivven.cluster.tiering.part import RemotePart
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers
@@ -29,13 +29,13 @@ SEEDS = seeds(3)
 def _days_take_seconds(monkeypatch):
     monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
     monkeypatch.setattr("rivven.remote.head_writer.SWEEP_INTERVAL_MS", 3000)
-    monkeypatch.setattr("rivven.cluster.tiering.service.SWEEP_INTERVAL_MS", 3000)
+    monkeypatch.setattr("rivven.features.tiered_storage.service.SWEEP_INTERVAL_MS", 3000)
     monkeypatch.setattr("rivven.remote.extents.EXTENT_BYTES", 3000)
     monkeypatch.setattr("rivven.remote.cache.OVERHEAD_BYTES", 1000)
     monkeypatch.setattr("rivven.remote.cache.IN_USE_SECONDS", 0.03)
     monkeypatch.setattr("rivven.remote.piece.BLOCK_BYTES", 1500)
     monkeypatch.setattr("rivven.remote.store.REMEMBERED_BYTES_MAX", 2000)
-    monkeypatch.setattr("rivven.cluster.tiering.service.RETRY_SECONDS_MAX", 1)
+    monkeypatch.setattr("rivven.features.tiered_storage.service.RETRY_SECONDS_MAX", 1)
 
 
 def live(seed, kind=TieredWorld):

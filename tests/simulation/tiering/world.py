@@ -8,7 +8,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from rivven.backup.former_folders import FormerFolders
 from rivven.cluster.metadata.commands import (
     AlterTopicConfigs,
     ConfigChange,
@@ -19,10 +18,11 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
 from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.tiering.fence import Fence
-from rivven.cluster.tiering.service import Tiering
-from rivven.cluster.tiering.sweeper import Sweeper, use_folder
 from rivven.errors import RivvenError
+from rivven.features.tiered_storage.backup.former_folders import FormerFolders
+from rivven.features.tiered_storage.fence import Fence
+from rivven.features.tiered_storage.service import Tiering
+from rivven.features.tiered_storage.sweeper import Sweeper, use_folder
 from rivven.log.encryption.frame_search import open_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.records.batch import iterate_batches

@@ -57,7 +57,7 @@ class Guard:
         return program
 
 
-_NAMES, _PLACES, _WALL = "api/names.py", "http/admin/places.py", "rights/wall.py"
+_NAMES, _PLACES, _WALL = "api/names.py", "http/admin/places.py", "features/tenants/isolation.py"
 
 GUARDS = {
     "the wall of a namespace": (Guard(_WALL, " or not name.startswith(self._prefix)", ""), "tenants"),

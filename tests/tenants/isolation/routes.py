@@ -8,7 +8,7 @@ from functools import cache
 from urllib.parse import quote, urlencode
 
 from rivven.api.rules import Reach
-from rivven.http.admin.catalogue import all_routes
+from rivven.app.routes import all_routes
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven.http.console.catalogue import console_routes

@@ -7,16 +7,16 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.api.data_rules import enforcer, reports, topic_rules
-from rivven.api.data_rules.enforcer import Enforcer
-from rivven.api.data_rules.jobs import _runners
-from rivven.api.data_rules.reports import Reports
-from rivven.api.data_rules.topic_rules import TopicRules
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.subject_records import StoredSchema, SubjectVersion
+from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
+from rivven.features.data_rules import enforcer, reports, topic_rules
+from rivven.features.data_rules.enforcer import Enforcer
+from rivven.features.data_rules.jobs import _runners
+from rivven.features.data_rules.reports import Reports
+from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.log.worker import run_job
 from rivven.log.worker_jobs import WorkersBusy, frame, raised, unframe
 from rivven.rights.authorizer import Decision
@@ -150,7 +150,7 @@ async def test_busy_workers_give_an_error_that_clients_retry(site):
 
 
 async def test_an_unexpected_error_of_the_engine_quotes_no_record(site, monkeypatch, caplog, capsys):
-    monkeypatch.setattr("rivven.api.data_rules.jobs.PlanRunner._result", lambda *_: int(CANARY))
+    monkeypatch.setattr("rivven.features.data_rules.jobs.PlanRunner._result", lambda *_: int(CANARY))
     await site.topic("t", LARGE)
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
     assert "ValueError" in caplog.text and CANARY.decode() not in caplog.text + capsys.readouterr().err

@@ -159,7 +159,7 @@ async def test_a_failed_login_is_recorded_with_its_reason(tmp_path: Path) -> Non
 
 
 async def test_the_newest_events_can_be_searched(tmp_path: Path) -> None:
-    from rivven.audit.reading import EventFilter
+    from rivven.audit.event_reader import EventFilter
 
     trail = made(config(tmp_path))
     assert trail.search is None, "not before the start"

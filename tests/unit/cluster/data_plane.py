@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, TypeVar
 from uuid import UUID, uuid4
 
-from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import ReplicaKeys, Replicas
 from rivven.config.broker_settings import topic_defaults

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from rivven.cluster.links import Quorum, QuorumMember, Unreachable
-from rivven.cluster.membership import hearing
+from rivven.cluster.membership import propagation as hearing
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 

@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from rivven.cluster.metadata.rows import PartitionRow, changed
+from rivven.cluster.metadata.partition_state import PartitionRow, changed
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, JoinGroup, OffsetToCommit

@@ -4,9 +4,9 @@ from uuid import UUID
 
 import pytest
 
-from rivven.backup.logs import GroupOffsets
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import TopicCreated
+from rivven.features.tiered_storage.backup.logs import GroupOffsets
 from rivven.groups import stored_records
 from rivven.groups.commands import CommitOffsets, MatchTopicIds, OffsetToCommit
 from rivven.groups.events import OffsetRemoved

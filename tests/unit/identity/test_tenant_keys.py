@@ -1,6 +1,6 @@
 """Tenants' signing keys: derived alike everywhere, and apart for each secret, tenant and generation."""
 
-from rivven.identity.tenant_keys import TenantKey, TenantKeySet
+from rivven.features.tenants.signing_keys import TenantKey, TenantKeySet
 
 SECRET = bytes(range(32))
 

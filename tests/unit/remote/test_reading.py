@@ -14,7 +14,7 @@ from rivven.log.batch_search import ReadRequest
 from rivven.records.batch import iterate_batches
 from rivven.remote import cache, extents, piece
 from rivven.remote.cache import OVERHEAD_BYTES, ReadCache
-from rivven.remote.reading import RemoteReader
+from rivven.remote.reader import RemoteReader
 from rivven.remote.store import Sizes
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import NOW, batch_of

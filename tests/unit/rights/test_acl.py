@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from rivven.rights import rule_book
+from rivven.rights import rule_index as rule_book
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import (
     NAME_CHARACTERS_KEPT,

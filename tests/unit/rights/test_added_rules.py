@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from rivven.rights.authorizer import Action, Decision
-from rivven.rights.rule_book import RuleBook
+from rivven.rights.rule_index import RuleBook
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 
 NAMES = [letter * length for letter in "abc" for length in range(1, 6)]

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.app.usage_events import PERIOD_MS, UsageEvents
 from rivven.errors import ErrorCode, RivvenError
-from rivven.rights.crowding import loop_parts
+from rivven.features.tenants.usage.audit_events import PERIOD_MS, UsageEvents
+from rivven.features.tenants.usage.cpu_shares import loop_parts
 from rivven.rights.meters import Meters, SharedRate
 from rivven.telemetry.instruments import LABEL_VALUES_MAX
 from rivven.telemetry.tenant_metrics import OTHERS, TenantMetrics

@@ -296,7 +296,7 @@ def test_a_scope_follows_the_roles_it_names() -> None:
 
 def test_compiled_scopes_and_their_answers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rbac, "SCOPES_MAX", 3)
-    monkeypatch.setattr("rivven.rights.rule_book.ANSWERS_MAX", 50)
+    monkeypatch.setattr("rivven.rights.rule_index.ANSWERS_MAX", 50)
     ceiling = ScopeCeiling(directory_of())
     for i in range(10):
         scope = (f"topic:t{i}:produce",)

@@ -7,8 +7,8 @@ import tracemalloc
 import pytest
 from msgspec import msgpack
 
-from rivven.api.data_rules import jobs
 from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules import jobs
 from rivven.rules.patterns import Matcher
 from rivven.rules.payloads import CHECKED_JSON_BYTES_MAX
 from rivven.rules.rule import DataRule, MaskField, RulePlan, TextPattern, Validate

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from rivven.cluster.metadata.subject_records import RegistryRefusal
-from rivven.http.registry import backend
+from rivven.cluster.metadata.registry.records import RegistryRefusal
+from rivven.features.registry import backend
 
 _PARSE = """
 from rivven.schemas.jobs import parse_schema

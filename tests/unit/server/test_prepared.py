@@ -29,6 +29,7 @@ from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode as E
 from rivven.errors import InvalidRecord
+from rivven.features.tenants.isolation import Wall
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -49,7 +50,6 @@ from rivven.rights.quotas import (
     RequestRate,
     RequestRates,
 )
-from rivven.rights.wall import Wall
 from rivven.testing.files import Fault
 from rivven.types import Principal
 from tests.unit.api.requests import context, fetch, handles_of, produce

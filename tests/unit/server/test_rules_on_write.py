@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from rivven.api.data_rules.enforcer import Enforcer
-from rivven.api.data_rules.reports import Reports
-from rivven.api.data_rules.topic_rules import TopicRules
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode as E
+from rivven.features.data_rules.enforcer import Enforcer
+from rivven.features.data_rules.reports import Reports
+from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.log.worker_jobs import WorkersBusy, find_job
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch

@@ -11,8 +11,8 @@ import pytest
 from rivven.cluster.metadata.balance import Scope, plan_copies, plan_rebalance
 from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.nodes import LEVELS, PROCESSES_LEVEL
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import DrainNode, Reassign
-from rivven.cluster.metadata.rows import PartitionRow
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.errors import RivvenError
 from tests.unit.cluster.metadata.controller import Controller, finished

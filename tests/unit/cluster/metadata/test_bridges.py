@@ -5,10 +5,15 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from rivven.bridges.credentials import opened_properties, sealed_properties
-from rivven.bridges.plan import NAME_TAKEN, SourceTopic, is_copied, is_wanted, plan_topics
-from rivven.bridges.promotion import QUIET_SECONDS, all_closed, grouped, promotion_step
-from rivven.cluster.metadata.bridges import (
+from rivven.cluster.metadata.commands import (
+    AlterTopicConfigs,
+    ConfigChange,
+    CreatePartitions,
+    CreateTopic,
+    DeleteTopic,
+)
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.bridges import (
     GAPS_LEVEL,
     GAPS_MAX,
     WHOLE_TOPIC,
@@ -23,18 +28,13 @@ from rivven.cluster.metadata.bridges import (
     MoveBridge,
     StopMirror,
 )
-from rivven.cluster.metadata.commands import (
-    AlterTopicConfigs,
-    ConfigChange,
-    CreatePartitions,
-    CreateTopic,
-    DeleteTopic,
-)
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, Nodes
-from rivven.cluster.metadata.realms import CreateTenant, DropRealm, Tenant
+from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, Tenant
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.errors import RivvenError
+from rivven.features.bridges.credentials import opened_properties, sealed_properties
+from rivven.features.bridges.plan import NAME_TAKEN, SourceTopic, is_copied, is_wanted, plan_topics
+from rivven.features.bridges.promotion import QUIET_SECONDS, all_closed, grouped, promotion_step
 from rivven.groups.events import CommittedOffset
 
 ID, THEIRS = UUID(int=1), UUID(int=2)

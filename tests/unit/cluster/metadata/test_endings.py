@@ -4,11 +4,12 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata import endings
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.endings import (
+from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
+from rivven.cluster.metadata.tenants import deletions as endings
+from rivven.cluster.metadata.tenants.deletions import (
     BeginEnding,
     DeleteSomeTopics,
     Endings,
@@ -16,8 +17,7 @@ from rivven.cluster.metadata.endings import (
     ReportShards,
     ShardsCleared,
 )
-from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
-from rivven.cluster.metadata.realms import CreateNamespace, CreateTenant, Tenant
+from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, Tenant
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode

@@ -7,20 +7,25 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from rivven.api.bridged.terms import terms_of
-from rivven.api.data_rules.enforcer import Enforcer
-from rivven.api.data_rules.plans import TopicPlan
-from rivven.api.transform_rights import TransformRights
-from rivven.bridges.plan import SourceTopic
-from rivven.cluster.metadata import inheritances
-from rivven.cluster.metadata.bridges import CreateBridge
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.inheritances import Inherited
-from rivven.cluster.metadata.realms import CreateTenant, InRealm, Tenant
-from rivven.cluster.metadata.subject_records import CopySchemas, SchemaReference, StoredSchema, SubjectVersion
-from rivven.cluster.metadata.subjects import Subjects
+from rivven.cluster.metadata.mirrors import inherited as inheritances
+from rivven.cluster.metadata.mirrors.bridges import CreateBridge
+from rivven.cluster.metadata.mirrors.inherited import Inherited
+from rivven.cluster.metadata.registry.records import (
+    CopySchemas,
+    SchemaReference,
+    StoredSchema,
+    SubjectVersion,
+)
+from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.tenants.realms import CreateTenant, InRealm, Tenant
 from rivven.errors import RivvenError
+from rivven.features.bridges.plan import SourceTopic
+from rivven.features.bridges.serving.policy import terms_of
+from rivven.features.data_rules.enforcer import Enforcer
+from rivven.features.data_rules.plans import TopicPlan
+from rivven.features.transforms.rights import TransformRights
 from rivven.rules.rule import DataRule, MaskField
 from tests.unit.cluster.metadata.test_bridges import THEIRS, WEST, follow, run
 

@@ -7,12 +7,12 @@ import pytest
 from rivven.cluster.metadata import kept_topics
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
-from rivven.cluster.metadata.endings import BeginEnding, DeleteSomeTopics
 from rivven.cluster.metadata.forwarding import reply_of_repeat
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
-from rivven.cluster.metadata.realms import CreateNamespace, CreateTenant, InRealm, Tenant
 from rivven.cluster.metadata.remote_folders import RemoteFolders, UseFolder
-from rivven.cluster.metadata.sharing import ExportTopic, Sharing
+from rivven.cluster.metadata.tenants.deletions import BeginEnding, DeleteSomeTopics
+from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Tenant
+from rivven.cluster.metadata.tenants.sharing import ExportTopic, Sharing
 from rivven.cluster.metadata.topics import PARTITIONS_TOTAL_MAX
 from rivven.errors import RivvenError
 from rivven.rules.rule import DataRule, MaskField

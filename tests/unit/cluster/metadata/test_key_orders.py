@@ -18,7 +18,7 @@ from rivven.cluster.metadata.key_orders import (
     ReportPart,
 )
 from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, NodeRemoved, member_of
-from rivven.cluster.metadata.rows import PartitionRow
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
 from rivven.errors import RivvenError

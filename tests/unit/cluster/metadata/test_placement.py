@@ -13,6 +13,7 @@ from rivven.cluster.metadata.commands import (
 )
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, UpgradeCluster
+from rivven.cluster.metadata.partition_state import PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.placement import (
     DrainNode,
     ElectLeaders,
@@ -23,7 +24,6 @@ from rivven.cluster.metadata.placement import (
     RemoveNode,
     ReplaceNode,
 )
-from rivven.cluster.metadata.rows import PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.topics import Topics, rules_of
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller

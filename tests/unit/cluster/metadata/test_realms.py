@@ -6,7 +6,6 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata import realm_counts, realm_topics, realms
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import (
     AlterScram,
@@ -23,7 +22,11 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs
 from rivven.cluster.metadata.nodes import ClusterChanged, EnrolNode, Node, NodeChanged, UpgradeCluster
-from rivven.cluster.metadata.realms import (
+from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, Roles
+from rivven.cluster.metadata.tenants import counts as realm_counts
+from rivven.cluster.metadata.tenants import realms
+from rivven.cluster.metadata.tenants import topics as realm_topics
+from rivven.cluster.metadata.tenants.realms import (
     ChangeNamespace,
     ChangeRules,
     ChangeTenant,
@@ -35,7 +38,6 @@ from rivven.cluster.metadata.realms import (
     SetUpTenant,
     Tenant,
 )
-from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, Roles
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.actions import Permit
 from rivven.errors import ErrorCode, RivvenError

@@ -4,9 +4,10 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata import realm_counts, sharing
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
-from rivven.cluster.metadata.realms import (
+from rivven.cluster.metadata.tenants import counts as realm_counts
+from rivven.cluster.metadata.tenants import sharing
+from rivven.cluster.metadata.tenants.realms import (
     ChangeTenant,
     CreateNamespace,
     CreateTenant,
@@ -14,7 +15,7 @@ from rivven.cluster.metadata.realms import (
     InRealm,
     Tenant,
 )
-from rivven.cluster.metadata.sharing import ExportTopic, ImportTopic, export_behind
+from rivven.cluster.metadata.tenants.sharing import ExportTopic, ImportTopic, export_behind
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode
 from tests.unit.cluster.metadata.test_realms import FULL, refusal, restored, run

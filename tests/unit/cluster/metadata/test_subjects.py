@@ -7,12 +7,12 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import forwarding, realms, subject_index
+from rivven.cluster.metadata import forwarding
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.nodes import Node, NodeChanged
-from rivven.cluster.metadata.realms import CreateTenant, DropRealm, InRealm, Tenant
-from rivven.cluster.metadata.subject_records import (
+from rivven.cluster.metadata.registry import index as subject_index
+from rivven.cluster.metadata.registry.records import (
     ConfigureSubject,
     DeleteVersions,
     RegisterSchema,
@@ -20,7 +20,9 @@ from rivven.cluster.metadata.subject_records import (
     StoredSchema,
     split_subject,
 )
-from rivven.cluster.metadata.subjects import REVISION_MOVED, Subjects
+from rivven.cluster.metadata.registry.subjects import REVISION_MOVED, Subjects
+from rivven.cluster.metadata.tenants import realms
+from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, InRealm, Tenant
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
 from tests.unit.cluster.metadata.test_realms import refusal, restored, run

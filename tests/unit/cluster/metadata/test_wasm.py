@@ -4,7 +4,7 @@ import pytest
 
 from rivven.cluster.metadata import forwarding, wasm
 from rivven.cluster.metadata.nodes import Node, NodeChanged
-from rivven.cluster.metadata.realms import CreateTenant, DropRealm, InRealm, Tenant
+from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, InRealm, Tenant
 from rivven.cluster.metadata.wasm import (
     PIECE_BYTES,
     ChangeWasm,

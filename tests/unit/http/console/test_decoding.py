@@ -1,6 +1,6 @@
 """The job that searches and shows messages by their schemas, at its bounds."""
 
-from rivven.http.console import decoding
+from rivven.features.registry import record_codec as decoding
 from rivven.records.batch import Record, build_batch
 from rivven.records.search import SearchResult, Wanted
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.cedar.book import Policy, PolicyBook
 from rivven.rights.cedar.engine import CedarAuthorizer, CompiledPolicies
 from rivven.rights.cedar.policies import load_policies, load_schema
 from rivven.rights.cedar.store import read_rules
+from rivven.rights.cedar.validated_policies import Policy, PolicyBook
 from rivven.rights.roles import Memberships, NoRoles
 from rivven.types import Operation, Principal, ResourceType
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.rights.cedar import book as book_module
-from rivven.rights.cedar.book import PoliciesRefused, PolicyBook, parse_book
+from rivven.rights.cedar import validated_policies as book_module
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
+from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyBook, parse_book
 
 FINE = '@id("fine") permit(principal, action == Action::"Read", resource is Topic);\n'
 

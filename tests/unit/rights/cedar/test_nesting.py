@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from rivven.rights.authorizer import Verdict
 from rivven.rights.cedar import binding
-from rivven.rights.cedar.book import PoliciesRefused, parse_book
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.evaluation import Asker
 from rivven.rights.cedar.nesting import NestedTooDeep, joined, shallow
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
+from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_book
 from rivven.types import Operation, ResourceType
 
 POLICY = '@id("x")\npermit(principal, action, resource)\nwhen {{ {} }};'

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from rivven.rights.cedar import policies
-from rivven.rights.cedar.book import PoliciesRefused
 from rivven.rights.cedar.policies import load_policies, load_schema
+from rivven.rights.cedar.validated_policies import PoliciesRefused
 from tests.unit.rights.cedar.policy_world import book, write
 
 FINE = '@id("fine") permit(principal, action == Action::"Read", resource is Topic);\n'

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.rights.cedar.book import PoliciesRefused
 from rivven.rights.cedar.store import PolicyStore
+from rivven.rights.cedar.validated_policies import PoliciesRefused
 from tests.unit.rights.cedar.policy_world import Standing, write
 
 PERMIT = '@id("{}") permit(principal, action, resource is Topic);\n'

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.rights.cedar.book import PoliciesRefused
 from rivven.rights.cedar.policies import load_policies, load_schema
+from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, RESOURCES, is_valid, schema_text
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import Operation, ResourceType

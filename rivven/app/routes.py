@@ -1,0 +1,132 @@
+"""Every route of the Admin API on one page. A part of the broker adds its rows here, one line each.
+
+A route that is not in this list is not served; a test asks each row for its permission.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from rivven.api.realms import Realm
+from rivven.cluster.metadata.image import DECLARED
+from rivven.cluster.metadata.kind import Entries
+from rivven.cluster.metadata.tenants.realms import NESTED
+from rivven.features.bridges import routes as bridges
+from rivven.features.bridges.serving import routes as bridge_consents
+from rivven.features.caches import routes as caches
+from rivven.features.data_rules.routes import dry_run as rule_trials
+from rivven.features.data_rules.routes import pii
+from rivven.features.data_rules.routes import rules as data_rules
+from rivven.features.tenants.routes import deletion as endings
+from rivven.features.tenants.routes import (
+    idp_issuers,
+    invitations,
+    namespaces,
+    rbac,
+    sharing,
+    tenants,
+    token_exchange,
+    usage,
+)
+from rivven.features.tiered_storage import routes as tiers
+from rivven.features.tiered_storage.backup import routes as remote
+from rivven.features.transforms.routes import transforms, wasm
+from rivven.http.admin import (
+    audit,
+    authz,
+    broker,
+    cluster,
+    cluster_status,
+    deleted_topics,
+    keys,
+    kinds,
+    metadata,
+    node_urls,
+    policies,
+    quotas,
+    roles,
+    secrets,
+    sessions,
+    sources,
+    streams_groups,
+    tokens,
+    transactions,
+    users,
+)
+from rivven.http.admin import ownership_labels as marks
+from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.places import in_each_realm
+from rivven.http.admin.routes import Route
+from rivven.http.admin.services import AdminServices
+from rivven.rights.explain import Explainer
+
+
+def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route]:
+    """The table. Raises ValueError when two rows have the same method and path."""
+    users_known = services.authentication.users
+    explainer = Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
+    rows = [
+        *broker.routes(services.broker),
+        *cluster_status.routes(services.broker, services.metadata, services.membership),
+        *node_urls.routes(services.broker, services.metadata, services.membership),
+        *cluster.routes(services.metadata, services.membership),
+        *metadata.routes(services.metadata, services.changes),
+        *sessions.routes(services.sessions),
+        *transactions.routes(services.transactions),
+        *streams_groups.routes(services.groups),
+        *caches.routes(services.cache_entry),
+        *_security(services),
+        *audit.routes(services.audit, services.tenant_care),
+        *authz.routes(explainer, services.realms),
+        *rbac.routes(services.realms),
+        *policies.routes(services.chain),
+        *keys.routes(services.keys, services.audit_signing),
+        *remote.routes(services.remote),
+        *secrets.routes(services.broker_secrets),
+        *tenants.routes(services, explainer),
+        *invitations.routes(services),
+        *namespaces.routes(services.metadata),
+        *usage.routes(services.metadata, services.usage_of),
+        *sharing.routes(),
+        *bridge_consents.routes(services),
+        *data_rules.routes(services),
+        *tiers.routes(services),
+        *deleted_topics.routes(services.metadata, explainer),
+        *pii.routes(services.pii_search),
+        *wasm.routes(services),
+        *rule_trials.routes(services, explainer),
+        *transforms.routes(services),
+        *sources.routes(services),
+        *bridges.routes(services.metadata, services.bridges, services.region or ""),
+        *idp_issuers.routes(services),
+        *token_exchange.routes(services),
+        *endings.routes(services),
+        *document.routes(),
+    ]
+    seen: set[tuple[str, str]] = set()
+    for row in rows:
+        if (row.method, row.path) in seen:
+            raise ValueError(f"{row.method} {row.path} is in the table twice")
+        seen.add((row.method, row.path))
+    return rows
+
+
+def _security(services: AdminServices) -> list[Route]:
+    """The rows about what the root and every realm each have of their own."""
+    entropy, iterations = services.entropy, services.scram_iterations
+    parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
+        lambda own: tokens.routes(own.tokens),
+        lambda own: roles.routes(own.roles, own.metadata),
+        lambda own: users.routes(own, entropy, iterations),
+        lambda own: quotas.routes(own.metadata),
+        lambda own: marks.routes(own.metadata),
+        *(partial(_of_kind, family) for family in DECLARED if family in NESTED),
+    ]
+    of_root = (row for family in DECLARED if family not in NESTED for row in _of_kind(family, services))
+    return [*of_root, *(row for build in parts for row in in_each_realm(build(services), build))]
+
+
+def _of_kind(family: type[Entries[Any]], own: AdminServices | Realm) -> list[Route]:
+    return kinds.routes(family, own.metadata)

@@ -1,0 +1,494 @@
+"""The family of bridges, and of the topics that are their mirrors (ADR 0029). Pure.
+
+A bridge goes from `following` or `paused` through `promoting` and `closing` to `promoted`. Only that last
+step ends its mirrors, so whoever takes over after a crash finds the step that is still to be done.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from fnmatch import translate
+from functools import lru_cache
+from typing import Any, ClassVar, Literal
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.commands import AlterTopicConfigs, CreatePartitions, CreateTopic
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.tenants.realms import RealmDropped, Realms
+from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+
+BRIDGES_LEVEL = 6
+"""From this level on, every node understands bridges, and refuses producers on mirrors."""
+
+GAPS_LEVEL = 7
+"""From this level on, every node understands accepted gaps, checkpoints, and a source's later topic id."""
+
+BRIDGES_MAX = 100
+"""Each has connections on every node, and series of its own among the metrics."""
+
+BRIDGE_PATTERNS_MAX = 1_000
+"""The patterns of topics and of groups that one bridge has."""
+
+WHOLE_TOPIC = -1
+"""Stands for all partitions in `Mirror.stopped`."""
+
+GAPS_MAX = 16
+"""The newest gaps of a partition that the metadata keeps. The audit trail has all."""
+
+TRUNCATED = "the source was truncated"
+DELETED = "the source has deleted the offsets"
+COMPACTED = "the source has compacted"
+PAUSED = "the bridge was paused"
+
+GapKind = Literal["truncated", "deleted", "compacted", "unreadable", "ended"]
+"""What a partition gives up to go on after a stop. `ended` gives up all that the source still has or gets."""
+
+_GAP_KINDS: dict[str, GapKind] = {
+    TRUNCATED: "truncated",
+    DELETED: "deleted",
+    COMPACTED: "compacted",
+    "the source has the old record format": "unreadable",
+    "the source's batch at offset": "unreadable",
+    "the producer id at offset": "unreadable",
+}
+"""By the beginning of a stop's reason, which is all that is stored of a stop."""
+
+FOLLOWED_SETTINGS = (
+    *("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms"),
+    *("min.compaction.lag.ms", "max.compaction.lag.ms", "min.cleanable.dirty.ratio"),
+    *("segment.bytes", "segment.ms", "max.message.bytes", "compression.type"),
+    *("message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
+)
+"""They say what a topic holds. Replication, flushing, encryption and tiering are each cluster's own."""
+
+BridgeState = Literal["following", "paused", "promoting", "closing", "promoted"]
+"""Leaders fetch while it is `following` or `promoting`. While it is `closing` they fetch nothing, and abort
+the open transactions."""
+
+_BEFORE: dict[BridgeState, tuple[BridgeState, ...]] = {
+    "following": ("following", "paused", "promoting"),
+    "paused": ("following", "promoting"),
+    "promoting": ("following", "paused"),
+    "closing": ("following", "paused", "promoting"),
+    "promoted": ("closing",),
+}
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
+
+
+class Bridge(Struct, frozen=True, omit_defaults=True):
+    """Copies from the cluster `source_cluster` into `realm`, whose stored names begin with `prefix`."""
+
+    name: str
+    bridge_id: UUID
+    """Differs from that of every other bridge, in any cluster."""
+    address: str
+    source_cluster: str
+    sealed: dict[str, bytes]
+    """The properties of the source, by the digest of the secret that seals them."""
+    topics: tuple[str, ...]
+    groups: tuple[str, ...] = ()
+    realm: str = ""
+    prefix: str = ""
+    source_region: str = ""
+    key_id: str = ""
+    """The operator's name for the credentials."""
+    state: BridgeState = "following"
+    since_ms: int = 0
+    """When it got its state."""
+    step: int = 0
+    """Rises with each change of the state, so that a late command changes nothing."""
+    note: str = ""
+    """Why the last promotion was refused, or what to know after one."""
+    forced: bool = False
+    deleted: bool = False
+    """The bridge goes as soon as its mirrors are closed."""
+
+    @property
+    def fetches(self) -> bool:
+        return self.state in ("following", "promoting")
+
+    def takes_topic(self, name: str) -> bool:
+        return bool(_matcher(self.topics).match(name))
+
+    def takes_group(self, name: str) -> bool:
+        return bool(self.groups and _matcher(self.groups).match(name))
+
+
+class MirrorGap(Struct, frozen=True, omit_defaults=True):
+    """The copy passes over the offsets from `first` to below `end`. It is also the event. Reply: None."""
+
+    topic_id: UUID
+    partition: int
+    cause: GapKind
+    first: int
+    end: int
+    aborts: bool = False
+    """A marker may lie in the gap, so the transactions that are open before it are aborted."""
+
+    @property
+    def text(self) -> str:
+        if self.cause == "compacted":
+            return f"deletions after offset {self.first} may be missing"
+        if self.cause == "truncated":
+            return f"the source was truncated, and its records below offset {self.end} may differ"
+        if self.end == self.first:
+            return f"the source was unreadable when its records below offset {self.end} were compared"
+        return f"the offsets {self.first} to {self.end - 1} are missing ({self.cause} at the source)"
+
+
+class MirrorCheckpoint(Struct, frozen=True, omit_defaults=True):
+    """What the next leader of a partition cannot read from its log. It is also the event. Reply: None."""
+
+    topic_id: UUID
+    partition: int
+    end: int
+    caught_up_ms: int
+    """All that the source had at this time lies below `end`."""
+    last_crc: int = -1
+    """That of the batch before `end`, if compaction cannot change it."""
+
+
+class Mirror(Struct, frozen=True, omit_defaults=True):
+    """The topic `topic_id` copies the source's topic of the same local name, and refuses producers."""
+
+    topic_id: UUID
+    bridge: str
+    source_id: UUID
+    """It is the null id if the source has no ids of topics."""
+    stopped: dict[int, str] = {}
+    """By partition, why it is not copied any further."""
+    starts: tuple[int, ...] = ()
+    """Where the source's partitions began when the mirror was made. Later partitions begin at 0."""
+    created_ms: int = 0
+    accepted: dict[int, GapKind] = {}
+    """By partition, the gap that the operator has accepted and that the copy has not met again yet."""
+    gaps: dict[int, tuple[MirrorGap, ...]] = {}
+    checkpoints: dict[int, MirrorCheckpoint] = {}
+
+    def copies(self, topic_id: UUID) -> bool:
+        """Whether the source's topic may be the same. Without ids on both sides, only the records tell."""
+        return topic_id == self.source_id or not (topic_id.int and self.source_id.int)
+
+    def has_ended(self, partition: int) -> bool:
+        """Whether the operator has accepted that it stays as it is. It then holds up no promotion."""
+        return "ended" in (self.accepted.get(partition), self.accepted.get(WHOLE_TOPIC))
+
+    def start_of(self, partition: int) -> int:
+        """A partition that the source has added later begins at 0."""
+        return self.starts[partition] if partition < len(self.starts) else 0
+
+    def stop_of(self, partition: int) -> str:
+        return self.stopped.get(partition) or self.stopped.get(WHOLE_TOPIC, "")
+
+
+class BridgeDropped(Struct, frozen=True):
+    name: str
+
+
+class MirrorDropped(Struct, frozen=True):
+    """The topic is deleted, or is an ordinary one from here on."""
+
+    topic_id: UUID
+
+
+class CreateBridge(Struct, frozen=True):
+    """Reply: the `Bridge`."""
+
+    bridge: Bridge
+    validate_only: bool = False
+
+
+class ChangeBridge(Struct, frozen=True):
+    """None leaves a field as it is. Reply: the `Bridge`."""
+
+    name: str
+    bridge_id: UUID
+    topics: tuple[str, ...] | None = None
+    groups: tuple[str, ...] | None = None
+    address: str | None = None
+    sealed: dict[str, bytes] | None = None
+    key_id: str | None = None
+    validate_only: bool = False
+
+
+class MoveBridge(Struct, frozen=True):
+    """Give a bridge another state. With `step`, it must not have moved since. Reply: the `Bridge`.
+
+    `following` without a `step` is the operator's `resume`, after which stopped partitions are tried again.
+    """
+
+    name: str
+    bridge_id: UUID
+    state: BridgeState
+    step: int | None = None
+    note: str = ""
+    forced: bool = False
+    accept_gaps: tuple[str, ...] = ()
+    """For `resume`: patterns of topics whose stopped partitions go on although records are missing."""
+
+
+class DeleteBridge(Struct, frozen=True):
+    """Close the mirrors as a forced promotion does, and then forget the bridge. Reply: None."""
+
+    name: str
+    bridge_id: UUID
+
+
+class StopMirror(Struct, frozen=True):
+    """Stop a partition, or `WHOLE_TOPIC`. It is also the event, which stays small. Reply: None."""
+
+    topic_id: UUID
+    partition: int
+    reason: str
+
+
+class AdoptSourceId(Struct, frozen=True):
+    """An upgrade of the source has given an id to a topic that had none. Reply: None."""
+
+    topic_id: UUID
+    source_id: UUID
+
+
+class ForMirror(Struct, frozen=True):
+    """A bridge creates or changes a mirror. The machine decides `command`, and gives its reply."""
+
+    name: str
+    bridge_id: UUID
+    source_id: UUID
+    command: CreateTopic | CreatePartitions | AlterTopicConfigs
+    starts: tuple[int, ...] = ()
+
+
+class Bridges:
+    """Implements `metadata.family.Family`."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(Bridge, "bridge", "name"),
+        struct_codec(BridgeDropped, "bridge-dropped", "name"),
+        struct_codec(Mirror, "mirror", "topic_id"),
+        struct_codec(StopMirror, "mirror-stopped", "topic_id"),
+        struct_codec(MirrorGap, "mirror-gap", "topic_id"),
+        struct_codec(MirrorCheckpoint, "mirror-checkpoint", "topic_id"),
+        struct_codec(MirrorDropped, "mirror-dropped", "topic_id"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (
+        *(CreateBridge, ChangeBridge, MoveBridge, DeleteBridge),
+        *(StopMirror, ForMirror, MirrorGap, MirrorCheckpoint, AdoptSourceId),
+    )
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_name: dict[str, Bridge] = {}
+        self.mirrors: dict[UUID, Mirror] = {}
+
+    def bridge(self, name: str, bridge_id: UUID | None = None) -> Bridge:
+        """Raises RESOURCE_NOT_FOUND."""
+        found = self.by_name.get(name)
+        if found is None or bridge_id not in (None, found.bridge_id):
+            raise RivvenError("there is no such bridge", ErrorCode.RESOURCE_NOT_FOUND)
+        return found
+
+    def mirrors_of(self, name: str) -> list[Mirror]:
+        return [mirror for mirror in self.mirrors.values() if mirror.bridge == name]
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, CreateBridge):
+            made = self._new(command.bridge, image, now_ms)
+            return (() if command.validate_only else (made,)), made
+        if isinstance(command, StopMirror):
+            mirror = self.mirrors.get(command.topic_id)
+            if mirror is None or command.partition in mirror.stopped:
+                return (), None
+            return (command,), None
+        if isinstance(command, MirrorGap | MirrorCheckpoint | AdoptSourceId):
+            return self._noted(command, image), None
+        bridge = self.bridge(command.name, command.bridge_id)
+        if isinstance(command, MoveBridge):
+            return self._move(bridge, command, image, now_ms)
+        if isinstance(command, DeleteBridge):
+            if not self.mirrors_of(bridge.name):
+                return (BridgeDropped(bridge.name),), None
+            return (replace(_moved(bridge, "closing", now_ms), forced=True, deleted=True),), None
+        _check_running(bridge)
+        given = {name: getattr(command, name) for name in ("topics", "groups", "address", "sealed", "key_id")}
+        changed = replace(bridge, **{field: value for field, value in given.items() if value is not None})
+        _check_patterns(changed)
+        return (() if changed == bridge or command.validate_only else (changed,)), changed
+
+    def _noted(self, command: MirrorGap | MirrorCheckpoint | AdoptSourceId, image: Image) -> tuple[Any, ...]:
+        image.of(Nodes).require_level(GAPS_LEVEL, "gaps and checkpoints of mirrors")
+        if (mirror := self.mirrors.get(command.topic_id)) is None:
+            return ()
+        if isinstance(command, AdoptSourceId):
+            return () if mirror.source_id.int else (replace(mirror, source_id=command.source_id),)
+        if isinstance(command, MirrorGap) and any(
+            (gap.cause, gap.first) == (command.cause, command.first) and gap.end > command.end
+            for gap in mirror.gaps.get(command.partition, ())
+        ):
+            return ()  # A former leader's late command must not shrink a gap that the log has passed.
+        return (command,)
+
+    def stops_matching(
+        self, bridge: Bridge, patterns: tuple[str, ...], image: Image
+    ) -> dict[tuple[UUID, int], str]:
+        """The reasons of the stops that a `resume` with these patterns accepts."""
+        names = {topic.topic_id: name for name, topic in image.of(Topics).by_name.items()} if patterns else {}
+        return {
+            (mirror.topic_id, partition): reason
+            for mirror in (self.mirrors_of(bridge.name) if patterns else ())
+            if _matcher(patterns).match(names[mirror.topic_id].removeprefix(bridge.prefix))
+            for partition, reason in mirror.stopped.items()
+            if not mirror.has_ended(partition)
+        }
+
+    def _resumed(self, bridge: Bridge, patterns: tuple[str, ...], image: Image) -> Iterator[Mirror]:
+        stops = self.stops_matching(bridge, patterns, image)
+        if patterns:
+            image.of(Nodes).require_level(GAPS_LEVEL, "accepted gaps")
+            if not stops:
+                raise InvalidRequest("no topic that matches has a stopped partition, so there is no gap")
+        for mirror in self.mirrors_of(bridge.name):
+            accepted = mirror.accepted | {
+                partition: gap_kind(reason)
+                for partition, reason in mirror.stopped.items()
+                if (mirror.topic_id, partition) in stops and not reason.startswith(PAUSED)
+            }
+            if mirror.stopped:
+                ended = {key: text for key, text in mirror.stopped.items() if accepted.get(key) == "ended"}
+                yield replace(mirror, stopped=ended, accepted=accepted)
+
+    def _new(self, asked: Bridge, image: Image, now_ms: int) -> Bridge:
+        image.of(Nodes).require_level(BRIDGES_LEVEL, "bridges")
+        if not _NAME.fullmatch(asked.name):
+            raise InvalidRequest("the name of a bridge has 1 to 63 letters, digits, '.', '_' and '-'")
+        _check_patterns(asked)
+        if asked.name in self.by_name:
+            raise RivvenError("there is such a bridge already", ErrorCode.DUPLICATE_RESOURCE)
+        if len(self.by_name) >= BRIDGES_MAX:
+            raise RivvenError(f"there can be at most {BRIDGES_MAX} bridges", ErrorCode.POLICY_VIOLATION)
+        prefix = ""
+        if asked.realm:
+            prefix = image.of(Realms).namespace(asked.realm).prefix
+            image.of(Realms).check_open(asked.realm)
+        return replace(asked, prefix=prefix, since_ms=now_ms)
+
+    def _move(self, bridge: Bridge, command: MoveBridge, image: Image, now_ms: int) -> Decided:
+        if command.step not in (None, bridge.step):
+            raise RivvenError("the bridge has changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
+        state, mirrors = command.state, self.mirrors_of(bridge.name)
+        if bridge.state not in _BEFORE[state]:
+            if state == bridge.state or state in ("promoting", "closing"):  # It is there, or further.
+                return (), bridge
+            raise RivvenError(f"the bridge is {bridge.state}", ErrorCode.POLICY_VIOLATION)
+        moved = replace(_moved(bridge, state, now_ms), note=command.note)
+        events: list[Any] = []
+        if state == "closing":
+            moved = replace(moved, forced=command.forced)
+        elif state == "following" and command.step is None:
+            events += self._resumed(bridge, command.accept_gaps, image)
+        elif state == "promoted":
+            events += [MirrorDropped(mirror.topic_id) for mirror in mirrors]
+            moved = replace(moved, sealed={})
+        return (*events, BridgeDropped(bridge.name) if moved.deleted else moved), moved
+
+    def beside(self, asked: Any, events: tuple[Any, ...], image: Image, now_ms: int) -> tuple[Any, ...]:
+        """The events of any decision, with what follows for bridges. Raises RivvenError."""
+        command = asked.command if isinstance(asked, ForMirror) else asked
+        if isinstance(asked, ForMirror):
+            _check_running(self.bridge(asked.name, asked.bridge_id))
+            if isinstance(command, CreateTopic):
+                made = Mirror(command.topic_id, asked.name, asked.source_id, {}, asked.starts, now_ms)
+                return (made, *events)
+        if isinstance(command, CreatePartitions | AlterTopicConfigs):
+            topic = image.of(Topics).by_name[command.name]
+            mirror = self.mirrors.get(topic.topic_id)
+            if isinstance(asked, ForMirror):
+                if mirror is None or (mirror.bridge, mirror.source_id) != (asked.name, asked.source_id):
+                    raise RivvenError("the topic is no mirror of this bridge", ErrorCode.POLICY_VIOLATION)
+            elif mirror is not None and (what := _followed_in(command, events, topic.configs)):
+                reason = f"the topic is a mirror, and has the {what} of its source"
+                raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
+        return (*events, *self._ended_by(events)) if self.by_name else events
+
+    def _ended_by(self, events: tuple[Any, ...]) -> Iterator[Any]:
+        for event in events:
+            if isinstance(event, TopicDeleted) and event.topic_id in self.mirrors:
+                yield MirrorDropped(event.topic_id)
+            elif isinstance(event, RealmDropped):
+                yield from (BridgeDropped(b.name) for b in self.by_name.values() if b.realm == event.realm)
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case Bridge():
+                self.by_name[event.name] = event
+            case BridgeDropped(name):
+                del self.by_name[name]
+            case Mirror():
+                self.mirrors[event.topic_id] = event
+            case StopMirror(topic_id, partition, reason):
+                self._change(event, stopped={**self.mirrors[topic_id].stopped, partition: reason})
+            case MirrorGap(topic_id, partition):
+                gaps = self.mirrors[topic_id].gaps
+                others = (
+                    e for e in gaps.get(partition, ()) if (e.cause, e.first) != (event.cause, event.first)
+                )
+                self._change(event, gaps={**gaps, partition: (*others, event)[-GAPS_MAX:]})
+            case MirrorCheckpoint(topic_id, partition):
+                self._change(event, checkpoints={**self.mirrors[topic_id].checkpoints, partition: event})
+            case MirrorDropped(topic_id):
+                del self.mirrors[topic_id]
+
+    def _change(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
+        """The leader has tried the partition again, so an accepted gap is used up or was not needed."""
+        mirror = self.mirrors[event.topic_id]
+        kept = {
+            key: kind for key, kind in mirror.accepted.items() if key != event.partition or kind == "ended"
+        }
+        self.mirrors[event.topic_id] = replace(mirror, accepted=kept, **fields)
+
+    def events(self) -> Iterator[Any]:
+        return iter([*self.by_name.values(), *self.mirrors.values()])
+
+
+def gap_kind(reason: str) -> GapKind:
+    return next((kind for start, kind in _GAP_KINDS.items() if reason.startswith(start)), "ended")
+
+
+@lru_cache(2 * BRIDGES_MAX)
+def _matcher(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    """Only `*` is special, because the name of a group may hold any other character."""
+    return re.compile("|".join(translate(re.sub(r"[?[]", r"[\g<0>]", each)) for each in patterns))
+
+
+def _moved(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
+    return replace(bridge, state=state, since_ms=max(now_ms, bridge.since_ms + 1), step=bridge.step + 1)
+
+
+def _followed_in(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
+    """What a user's command would change although the bridge keeps it as at the source."""
+    if isinstance(command, CreatePartitions):
+        return "partitions"
+    after = next((event.configs for event in events if isinstance(event, TopicConfigsChanged)), before)
+    return ", ".join(name for name in FOLLOWED_SETTINGS if after.get(name) != before.get(name))
+
+
+def _check_running(bridge: Bridge) -> None:
+    if bridge.state in ("closing", "promoted"):
+        raise RivvenError(f"the bridge is {bridge.state}", ErrorCode.POLICY_VIOLATION)
+
+
+def _check_patterns(bridge: Bridge) -> None:
+    patterns = (*bridge.topics, *bridge.groups)
+    if not bridge.topics:
+        raise InvalidRequest("a bridge needs at least one topic or pattern of topics")
+    if len(patterns) > BRIDGE_PATTERNS_MAX:
+        raise InvalidRequest(f"a bridge has at most {BRIDGE_PATTERNS_MAX} patterns")
+    if not all(0 < len(pattern) < 256 and pattern.isprintable() for pattern in patterns):
+        raise InvalidRequest("a pattern has 1 to 255 printable characters")

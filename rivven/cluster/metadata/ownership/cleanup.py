@@ -1,0 +1,94 @@
+"""Ends the marks of the things that a decision removes, whoever has asked for that. Pure.
+
+The names of marks are a format: `rivven_cli/applying` spells them the same way.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from rivven.cluster.metadata.acls import AclsRemoved
+from rivven.cluster.metadata.data_rules import DataRules, RulesRevision
+from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.bridges import BridgeDropped
+from rivven.cluster.metadata.ownership.labels import Marks, SetMarked
+from rivven.cluster.metadata.quotas import QuotasChanged
+from rivven.cluster.metadata.roles import RoleDeleted, RoleRevoked, Roles
+from rivven.cluster.metadata.tenants.realms import RealmDropped, RealmEvent
+from rivven.cluster.metadata.topics import TopicDeleted, Topics
+from rivven.cluster.metadata.users import ScramDeleted, deleted_users
+from rivven.core.actions import TYPE_WORDS
+from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.types import AclBinding
+
+
+def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
+    """Further events. They go before `events`, which may drop the realm that keeps a mark."""
+    realms, by_realm = image.realms, dict[str, list[Any]]()
+    for event in events:
+        if isinstance(event, RealmEvent):
+            by_realm.setdefault(event.realm, []).append(event.event)
+        elif isinstance(event, RealmDropped):
+            by_realm.setdefault(event.realm, []).append(event)
+        elif isinstance(event, TopicDeleted):
+            stored = image.topics_by_id[event.topic_id].name
+            by_realm.setdefault(realm_of(stored) if realms.last_number else "", []).append(event)
+        elif isinstance(
+            event,
+            AclsRemoved
+            | RoleDeleted
+            | RoleRevoked
+            | ScramDeleted
+            | QuotasChanged
+            | RulesRevision
+            | BridgeDropped,
+        ):
+            by_realm.setdefault("", []).append(event)
+    for realm, own in by_realm.items():
+        names = [f"{kind}:{realm}:{name}" for kind, name in _removed(own, realms.images.get(realm, image))]
+        if not names:
+            continue
+        tenant = tenant_of(realm)
+        keepers = ["", tenant, *(each.name for each in realms.namespaces_of(tenant))] if realm else [""]
+        for keeper in keepers:
+            marks = realms.images.get(keeper, image).of(Marks).by_name
+            for name in dict.fromkeys(names) if marks else ():
+                if name in marks:
+                    ended = SetMarked(marks[name][0], 0, {name: "dropped"})
+                    yield RealmEvent(keeper, ended) if keeper else ended
+
+
+def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
+    """The kind and the name of all that these events of one realm remove."""
+    yield from (("user", user) for user in deleted_users(image, events))
+    for event in events:
+        match event:
+            case TopicDeleted(topic_id):
+                yield "topic", local(image.of(Topics).by_id[topic_id].name)
+            case RealmDropped(realm):
+                yield "namespace" if "/" in realm else "tenant", realm
+            case BridgeDropped(name):
+                yield "bridge", name
+            case AclsRemoved(bindings):
+                yield from (("acl", _name_of(binding)) for binding in bindings)
+            case RoleDeleted(role):
+                yield "role", role
+                yield from (("member", f"{role} {each}") for each in image.of(Roles).members_of(role))
+            case RoleRevoked(role, members):
+                yield from (("member", f"{role} {each}") for each in members)
+            case QuotasChanged(entity, values) if not values:
+                yield "quota", json.dumps(dict(entity), sort_keys=True, ensure_ascii=False)
+            case RulesRevision():
+                left = {rule.name for rule in event.rules}
+                yield from (
+                    ("rule", rule.name) for rule in image.of(DataRules).rules if rule.name not in left
+                )
+
+
+def _name_of(rule: AclBinding) -> str:
+    resource = TYPE_WORDS[rule.resource_type], rule.resource_name, rule.pattern_type.name.lower()
+    operation, permission = rule.operation.name.lower().replace("_", "-"), rule.permission.name.lower()
+    return json.dumps([rule.principal, rule.host, *resource, operation, permission], ensure_ascii=False)

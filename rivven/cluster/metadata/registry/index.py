@@ -1,0 +1,239 @@
+"""The state of one schema registry, and the ways to look into it. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from typing import Any
+
+from rivven.cluster.metadata.registry.records import (
+    READONLY_OVERRIDE,
+    READWRITE,
+    ContextCounted,
+    RegistryRefusal,
+    SchemaReference,
+    SchemaRetired,
+    StoredSchema,
+    SubjectSettings,
+    SubjectVersion,
+    VersionRemoved,
+    in_context,
+    split_subject,
+)
+from rivven.schemas.schema import SchemaSource
+
+RETIRED_IDS_MAX = 10_000
+"""Permanently deleted ids that a registry remembers, so that no import gives them to another schema."""
+
+_ENTRY_BYTES = 512
+"""What an entry costs beside its texts, with its places in the indexes."""
+
+_RETIRED_BYTES = 128
+
+_UNDER_ALL = ":.__GLOBAL:"
+"""Confluent's name for the settings that hold where no others do."""
+
+SchemaKey = tuple[str, int]
+"""A context and an id, or a subject and a version."""
+
+
+class SubjectIndex:
+    """`version` rises with every change, and `size` is what all entries count towards the bounds."""
+
+    def __init__(self) -> None:
+        self.version = self.size = 0
+        self.subjects: dict[str, dict[int, SubjectVersion]] = {}
+        self.settings: dict[str, SubjectSettings] = {}
+        self.last_ids: dict[str, int] = {}
+        self.retired: dict[SchemaKey, SchemaRetired] = {}
+        self._schemas: dict[SchemaKey, StoredSchema] = {}
+        self._links: dict[tuple[Any, ...], dict[SchemaKey, None]] = {}
+        """The schemas of a GUID or digest, the versions of a schema, and the referrers of a version."""
+
+    def by_id(self, schema_id: int, context: str = "") -> StoredSchema | None:
+        return self._schemas.get((context, schema_id))
+
+    def digests(self) -> Iterator[tuple[int, str]]:
+        """The ids of the default context, also the retired ones, each with the digest of its schema."""
+        every: dict[SchemaKey, SchemaRetired | StoredSchema] = {**self.retired, **self._schemas}
+        return ((each.id, each.digest) for each in every.values() if not each.context)
+
+    def by_guid(self, guid: bytes) -> StoredSchema | None:
+        """Several contexts may have it, each under its own id. That of the default context comes first."""
+        return next(iter(self.with_guid(guid)), None)
+
+    def with_guid(self, guid: bytes) -> list[StoredSchema]:
+        return self._linked("guid", guid)
+
+    def with_digest(self, context: str, digest: str) -> list[StoredSchema]:
+        return self._linked("digest", context, digest)
+
+    def referrers(self, version: SubjectVersion) -> list[StoredSchema]:
+        return self._linked("referrers", version.subject, version.version)
+
+    def _linked(self, *link: Any) -> list[StoredSchema]:
+        return [self._schemas[key] for key in sorted(self._links.get(link, ()))]
+
+    def uses(self, schema: StoredSchema) -> list[SubjectVersion]:
+        """The versions that have this schema, also the soft-deleted ones."""
+        keys = self._links.get(("uses", schema.context, schema.id), ())
+        return [self.subjects[subject][number] for subject, number in sorted(keys)]
+
+    def versions(self, subject: str) -> list[SubjectVersion]:
+        """The oldest comes first, and the soft-deleted ones are included."""
+        return [version for _, version in sorted(self.subjects.get(subject, {}).items())]
+
+    def live(self, subject: str) -> list[SubjectVersion]:
+        return [version for version in self.versions(subject) if not version.deleted]
+
+    def ids_of(self, subject: str) -> frozenset[int]:
+        """The ids of all its versions, also of the soft-deleted ones."""
+        return frozenset(version.id for version in self.subjects.get(subject, {}).values())
+
+    def schema_of(self, version: SubjectVersion) -> StoredSchema:
+        return self._schemas[split_subject(version.subject)[0], version.id]
+
+    def referenced(self, context: str, reference: SchemaReference) -> SubjectVersion | None:
+        return self.subjects.get(in_context(context, reference.subject), {}).get(reference.version)
+
+    def needs(
+        self, context: str, references: Iterable[SchemaReference]
+    ) -> Iterator[tuple[str, SubjectVersion]]:
+        """Each version that the references lead to, with its name there. Dependencies come first."""
+        seen: set[tuple[str, SubjectVersion]] = set()
+        stack: list[tuple[Any, str, Iterator[SchemaReference]]] = [(None, context, iter(references))]
+        while stack:
+            named, within, left = stack[-1]
+            if (reference := next(left, None)) is None:
+                stack.pop()
+                yield from [named] if named else ()
+            elif (found := self.referenced(within, reference)) and (reference.name, found) not in seen:
+                seen.add((reference.name, found))
+                schema = self.schema_of(found)
+                stack.append(((reference.name, found), schema.context, iter(schema.references)))
+
+    def source(self, schema: StoredSchema) -> SchemaSource:
+        """A schema with all that it refers to. Of two references with one name, the first counts."""
+        texts: dict[str, str] = {}
+        for name, version in self.needs(schema.context, schema.references):
+            texts.setdefault(name, self.schema_of(version).text)
+        return SchemaSource(schema.type, schema.text, tuple(texts.items()))
+
+    def find(self, subject: str, number: int, *, deleted: bool = False) -> SubjectVersion:
+        """A version, or with -1 the latest. Raises RegistryRefusal."""
+        versions = self.versions(subject) if deleted else self.live(subject)
+        if not versions:
+            raise RegistryRefusal(40401, f"Subject '{subject}' not found.")
+        found = versions[-1] if number == -1 else self.subjects[subject].get(number)
+        if found is None or (found.deleted and not deleted):
+            raise RegistryRefusal(40402, f"Version {number} not found.")
+        return found
+
+    def own(self, scope: str) -> SubjectSettings:
+        return self.settings.get(scope) or SubjectSettings(scope)
+
+    def _inherited(self, scope: str) -> list[SubjectSettings]:
+        """The settings of everything, of the context, and of the subject. The last one counts most."""
+        scopes = _UNDER_ALL, "", in_context(split_subject(scope)[0], ""), scope
+        return [self.own(each) for each in (scopes[:1] if scope == _UNDER_ALL else scopes)]
+
+    def config(self, scope: str) -> dict[str, Any]:
+        """The settings in force."""
+        config = {"compatibilityLevel": "BACKWARD"}
+        for settings in self._inherited(scope):
+            config.pop("alias", None)
+            config |= json.loads(settings.config or "{}")
+        return config
+
+    def mode(self, scope: str) -> str:
+        modes = [settings.mode for settings in self._inherited(scope) if settings.mode]
+        return READONLY_OVERRIDE if READONLY_OVERRIDE in modes else modes[-1] if modes else READWRITE
+
+    def revision(self, subject: str, references: Iterable[SchemaReference]) -> str:
+        """Differs after any change that bears on a new version. It is the same on all nodes."""
+        targets = [self.referenced(split_subject(subject)[0], reference) for reference in references]
+        state = self.versions(subject), self._inherited(subject), targets
+        return sha256(ascii(state).encode()).hexdigest()
+
+    def growth(self, event: Any) -> int:
+        """What an event that is not yet applied adds to `size`."""
+        match event:
+            case StoredSchema(context=context):
+                return _size(event) + (0 if context in self.last_ids else _ENTRY_BYTES)
+            case ContextCounted(context):
+                return 0 if context in self.last_ids else _ENTRY_BYTES
+            case SubjectVersion(subject, number):
+                return 0 if number in self.subjects.get(subject, ()) else _size(event)
+            case VersionRemoved(subject, number):
+                return -_size(self.subjects[subject][number])
+            case SchemaRetired(context, schema_id):
+                kept = (context, schema_id) not in self.retired and len(self.retired) < RETIRED_IDS_MAX
+                return kept * _RETIRED_BYTES - _size(self.by_id(schema_id, context))
+            case SubjectSettings(scope):
+                return _size(event if event.config or event.mode else None) - _size(self.settings.get(scope))
+        return 0
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        self.size += self.growth(event)
+        match event:
+            case StoredSchema(context, schema_id) | ContextCounted(context, schema_id):
+                self.last_ids[context] = max(self.last_ids.get(context, 0), schema_id)
+                if isinstance(event, StoredSchema):
+                    self._schemas[context, schema_id] = event
+                    self._link(_links_of(event), (context, schema_id), True)
+            case SubjectVersion(subject, number, schema_id):
+                self.subjects.setdefault(subject, {})[number] = event
+                self._link([("uses", split_subject(subject)[0], schema_id)], (subject, number), True)
+            case VersionRemoved(subject, number):
+                gone = self.subjects[subject].pop(number)
+                self._link([("uses", split_subject(subject)[0], gone.id)], (subject, number), False)
+                if not self.subjects[subject]:
+                    del self.subjects[subject]
+            case SchemaRetired(context, schema_id):
+                if schema := self._schemas.pop((context, schema_id), None):
+                    self._link(_links_of(schema), (context, schema_id), False)
+                self.retired[context, schema_id] = event
+                if len(self.retired) > RETIRED_IDS_MAX:
+                    del self.retired[next(iter(self.retired))]
+            case SubjectSettings(scope, config, mode) if config or mode:
+                self.settings[scope] = event
+            case SubjectSettings(scope):
+                self.settings.pop(scope, None)
+
+    def _link(self, links: Iterable[tuple[Any, ...]], key: SchemaKey, present: bool) -> None:
+        for link in set(links):
+            if present:
+                self._links.setdefault(link, {})[key] = None
+                continue
+            del self._links[link][key]
+            if not self._links[link]:
+                del self._links[link]
+
+    def events(self) -> Iterator[Any]:
+        counted = [ContextCounted(*each) for each in self.last_ids.items()]
+        versions = [version for each in self.subjects.values() for version in each.values()]
+        return iter(
+            [*counted, *self.retired.values(), *self._schemas.values(), *versions, *self.settings.values()]
+        )
+
+
+def _links_of(schema: StoredSchema) -> Iterator[tuple[Any, ...]]:
+    yield "guid", schema.guid.bytes
+    yield "digest", schema.context, schema.digest
+    for reference in schema.references:
+        yield "referrers", in_context(schema.context, reference.subject), reference.version
+
+
+def _size(entry: StoredSchema | SubjectVersion | SubjectSettings | None) -> int:
+    match entry:
+        case StoredSchema():
+            texts = [entry.text, entry.metadata, entry.rule_set]
+            texts += [reference.name + reference.subject for reference in entry.references]
+            return _ENTRY_BYTES * (1 + len(entry.references)) + sum(len(text.encode()) for text in texts)
+        case SubjectVersion():
+            return _ENTRY_BYTES + len(entry.subject.encode())
+        case SubjectSettings():
+            return _ENTRY_BYTES + len((entry.scope + entry.config).encode())
+    return 0

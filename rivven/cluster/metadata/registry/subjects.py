@@ -1,0 +1,257 @@
+"""The family of the schema registry (ADR 0025). The root and each namespace have one. Pure.
+
+It parses nothing: the sender of a schema has compared it, and names the revision that it saw. Every reply is
+0 and the value, or the registry's error code and a message, so that a refusal can cross to another node.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.registry.guards import check_no_rule_needs
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import (
+    IMPORT,
+    READONLY,
+    READONLY_OVERRIDE,
+    ConfigureSubject,
+    ContextCounted,
+    CopySchemas,
+    DeleteVersions,
+    RegisterSchema,
+    RegistryRefusal,
+    SchemaRetired,
+    SetSubjectMode,
+    StoredSchema,
+    SubjectSettings,
+    SubjectVersion,
+    VersionRemoved,
+    split_subject,
+)
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.schemas.schema import SCHEMA_BYTES_MAX, SCHEMA_TYPES
+
+SUBJECTS_LEVEL = 4
+"""From this level on, every node understands the schema registry."""
+
+REGISTRY_BYTES_MAX = 64 << 20
+"""The schemas, versions and settings of the root and of all tenants together."""
+
+SUBJECT_VERSIONS_MAX = 5_000
+"""The versions of one subject, with the soft-deleted ones. Their deletion has to fit into one entry."""
+
+NUMBER_MAX = 2**31 - 1
+"""The highest id and version. A record's prefix has four bytes for the id."""
+
+REVISION_MOVED = 40901
+"""The subject has changed since it was compared, so the sender starts again."""
+
+_DIGEST_LENGTH = 64
+
+
+class Subjects(SubjectIndex):
+    """Implements `metadata.family.Family`."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(StoredSchema, "schema", "id"),
+        struct_codec(SchemaRetired, "schema-retired", "id"),
+        struct_codec(ContextCounted, "schemas-counted", "context"),
+        struct_codec(SubjectVersion, "subject-version", "subject"),
+        struct_codec(VersionRemoved, "subject-version-removed", "subject"),
+        struct_codec(SubjectSettings, "subject-settings", "scope"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (
+        RegisterSchema,
+        DeleteVersions,
+        ConfigureSubject,
+        SetSubjectMode,
+        CopySchemas,
+    )
+
+    def decide(self, command: Any, image: Any, now_ms: int) -> Decided:
+        image.of(Nodes).require_level(SUBJECTS_LEVEL, "schemas")
+        try:
+            if isinstance(command, RegisterSchema):
+                events, reply = self._register(command, now_ms)
+            elif isinstance(command, CopySchemas):
+                events, reply = self.copied(command), None
+            elif isinstance(command, DeleteVersions):
+                events, reply = self._delete(command, image)
+            elif isinstance(command, ConfigureSubject):
+                events, reply = self._configure(command)
+            else:
+                events, reply = self._set_mode(command)
+        except RegistryRefusal as refusal:
+            return (), (refusal.code, refusal.message)
+        if image.realms.root() is image:  # The family of realms checks the room of a namespace.
+            image.realms.check_schema_room("", sum(map(self.growth, events)))
+        return events, (0, reply)
+
+    def check_writable(self, scope: str) -> None:
+        if self.mode(scope) in (READONLY, READONLY_OVERRIDE):
+            raise RegistryRefusal(42205, f"Subject {scope or 'null'} is in read-only mode")
+
+    def check_mode(self, subject: str, *, with_id: bool) -> None:
+        """Raises RegistryRefusal unless the subject's mode takes a new version, with or without its id."""
+        self.check_writable(subject)
+        if with_id != (self.mode(subject) == IMPORT):
+            needed = "import" if with_id else "read-write"
+            raise RegistryRefusal(42205, f"Subject {subject} is not in {needed} mode")
+
+    def _register(self, command: RegisterSchema, now_ms: int) -> Decided:
+        subject, importing = command.subject, command.schema.id >= 0
+        if command.revision != self.revision(subject, command.schema.references):
+            raise RegistryRefusal(REVISION_MOVED, f"Subject {subject} is being changed by others; try again")
+        self.check_mode(subject, with_id=importing)
+        schema, versions = self._numbered(command.schema), self.versions(subject)
+        following = versions[-1].version + 1 if versions else 1
+        number = command.version or following
+        if number != following and not importing:
+            raise RegistryRefusal(42201, "Version is not one more than previous version")
+        if number > NUMBER_MAX or len(versions) >= SUBJECT_VERSIONS_MAX:
+            raise RegistryRefusal(42202, f"A subject has at most {SUBJECT_VERSIONS_MAX} versions, below 2^31")
+        removed: list[Any] = []
+        if (there := self.subjects.get(subject, {}).get(number)) and there.id != schema.id:
+            raise RegistryRefusal(42205, f"Version {number} of {subject} has another schema")
+        if not importing:  # The new version takes the place of a soft-deleted one with the same schema.
+            same = [
+                old for old in versions if old.deleted and old.id == schema.id and not self.referrers(old)
+            ]
+            removed = [VersionRemoved(subject, old.version) for old in same]
+        new = [] if self.by_id(schema.id, schema.context) else [schema]
+        made = SubjectVersion(subject, number, schema.id, created_ms=now_ms)
+        return (*new, made, *removed), made
+
+    def _numbered(self, schema: StoredSchema) -> StoredSchema:
+        """The schema with its id. That is the given one, the one that it has already, or the next."""
+        context = schema.context
+        if schema.id >= 0:
+            holder = self.by_id(schema.id, context) or self.retired.get((context, schema.id))
+            if holder is not None and holder.digest != schema.digest:
+                raise RegistryRefusal(42207, f"Overwrite new schema with id {schema.id} is not permitted.")
+        elif same := self.with_digest(context, schema.digest):
+            return same[0]
+        else:
+            schema = replace(schema, id=self.last_ids.get(context, 0) + 1)
+        if schema.id > NUMBER_MAX:
+            raise RegistryRefusal(42207, "The ids of this context are used up")
+        if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
+            raise RegistryRefusal(42207, f"Another schema has the GUID {schema.guid}")
+        return schema
+
+    def copied(self, command: CopySchemas) -> tuple[Any, ...]:
+        """The events for what is lacking. Raises POLICY_VIOLATION if an id means another schema."""
+        events: list[Any] = []
+        for version, schema in command.versions:
+            self._check_copy(version, schema)
+            self._holds(schema.context, schema.id, schema.digest)
+            there = self.subjects.get(version.subject, {}).get(version.version)
+            if there is not None and there.id != schema.id:
+                raise _taken(f"version {version.version} of {version.subject}")
+            if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
+                raise _taken(f"the GUID {schema.guid}")
+            if there is None:
+                events += [version] if self.by_id(schema.id, schema.context) else [schema, version]
+        events += [SchemaRetired("", *each) for each in command.ids if not self._holds("", *each)]
+        if (highest := max(dict(command.ids), default=0)) > self.last_ids.get("", 0):
+            events.append(ContextCounted("", highest))
+        return tuple(events)
+
+    def _check_copy(self, version: SubjectVersion, schema: StoredSchema) -> None:
+        """The source is foreign, and this registry relies on what a registration checks."""
+        versions = self.subjects.get(version.subject, {})
+        if (
+            (split_subject(version.subject)[0], version.id) != (schema.context, schema.id)
+            or not (0 < version.version <= NUMBER_MAX and 0 <= version.created_ms < 2**63)
+            or (version.version not in versions and len(versions) >= SUBJECT_VERSIONS_MAX)
+            or schema.type not in SCHEMA_TYPES
+            or len((schema.text + schema.metadata + schema.rule_set).encode()) > SCHEMA_BYTES_MAX
+            or not all(0 < each.version <= NUMBER_MAX for each in schema.references)
+        ):
+            raise InvalidRequest(f"no registry takes the source's version of {version.subject[:200]}")
+
+    def _holds(self, context: str, schema_id: int, digest: str) -> bool:
+        if not 0 <= schema_id <= NUMBER_MAX or len(digest) != _DIGEST_LENGTH:
+            raise InvalidRequest("the source names an impossible schema id or digest")
+        holder = self.by_id(schema_id, context) or self.retired.get((context, schema_id))
+        if holder is not None and holder.digest != digest:
+            raise _taken(f"the schema id {schema_id}")
+        return holder is not None
+
+    def _delete(self, command: DeleteVersions, image: Any) -> Decided:
+        subject, permanent = command.subject, command.permanent
+        self.check_writable(subject)
+        chosen = self._to_delete(command)
+        if permanent:
+            check_no_rule_needs(self, subject, chosen, image)
+        going = set(chosen)
+        for version in chosen:
+            uses = [use for schema in self.referrers(version) for use in self.uses(schema)]
+            if any(use not in going and (permanent or not use.deleted) for use in uses):
+                named = f"{{subject={subject},version={version.version}}}"
+                raise RegistryRefusal(42206, f"One or more references exist to the schema {named}.")
+        events = self._removals(chosen) if permanent else [replace(v, deleted=True) for v in chosen]
+        left = self.versions(subject) if permanent else self.live(subject)
+        if subject in self.settings and going.issuperset(left):
+            # An import copies soft-deleted versions too, and goes on after them.
+            importing = not permanent and self.own(subject).mode == IMPORT
+            events.append(SubjectSettings(subject, mode=IMPORT if importing else ""))
+        return tuple(events), [version.version for version in chosen]
+
+    def _to_delete(self, command: DeleteVersions) -> list[SubjectVersion]:
+        subject, live = command.subject, self.live(command.subject)
+        if command.version is None:
+            self.find(subject, -1, deleted=True)
+            if command.permanent and live:
+                reason = f"Subject '{subject}' was not deleted first before being permanently deleted"
+                raise RegistryRefusal(40405, reason)
+            if not command.permanent and not live:
+                reason = f"Subject '{subject}' was soft deleted.Set permanent=true to delete permanently"
+                raise RegistryRefusal(40404, reason)
+            return live or self.versions(subject)
+        found = self.find(subject, command.version, deleted=command.permanent or command.version != -1)
+        named = f"Subject '{subject}' Version {found.version}"
+        if command.permanent and not found.deleted:
+            raise RegistryRefusal(40407, f"{named} was not deleted first before being permanently deleted")
+        if not command.permanent and found.deleted:
+            raise RegistryRefusal(40406, f"{named} was soft deleted.Set permanent=true to delete permanently")
+        return [found]
+
+    def _removals(self, versions: Sequence[SubjectVersion]) -> list[Any]:
+        events: list[Any] = [VersionRemoved(each.subject, each.version) for each in versions]
+        going = set(versions)
+        for schema in {each.id: self.schema_of(each) for each in versions}.values():
+            if going.issuperset(self.uses(schema)):
+                events.append(SchemaRetired(schema.context, schema.id, schema.digest))
+        return events
+
+    def _configure(self, command: ConfigureSubject) -> Decided:
+        self.check_writable(command.scope)
+        own, config = self.own(command.scope), ""
+        if command.changes is not None:
+            merged = json.loads(own.config or "{}") | json.loads(command.changes)
+            merged = {name: value for name, value in merged.items() if value is not None}
+            config = json.dumps(merged, sort_keys=True) if merged else ""
+        return (() if config == own.config else (replace(own, config=config),)), own.config
+
+    def _set_mode(self, command: SetSubjectMode) -> Decided:
+        scope, own = command.scope, self.own(command.scope)
+        if command.mode == IMPORT and not command.force and self.mode(scope) != IMPORT:
+            context, name = split_subject(scope)
+            within = (
+                [scope] if name else [each for each in self.subjects if split_subject(each)[0] == context]
+            )
+            if any(map(self.live, within)):
+                raise RegistryRefusal(42205, "Cannot import since found existing subjects")
+        return (() if command.mode == own.mode else (replace(own, mode=command.mode),)), own.mode
+
+
+def _taken(what: str) -> RivvenError:
+    reason = f"{what} is another schema here than at the source; bridge into a namespace without schemas"
+    return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

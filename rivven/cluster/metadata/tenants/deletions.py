@@ -1,0 +1,215 @@
+"""The family of tenants and namespaces that are ending, with the progress of each. Pure.
+
+    begun (`erasing`) -> topics deleted -> keys destroyed (an erasure only) -> coordinators cleared -> dropped
+
+Every command may be repeated, and any node may send it. An ending therefore outlives a crash or a controller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, ClassVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.group_configs import GroupConfigs, GroupConfigsChanged
+from rivven.cluster.metadata.key_orders import KeyOrders, ListedTopic, TenantOrder
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.tenants.realms import (
+    DEFAULT_NAMESPACE,
+    ChangeNamespace,
+    ChangeTenant,
+    DropRealm,
+    Realms,
+    Tenant,
+)
+from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS, TRAIL_TOPIC
+from rivven.cluster.metadata.topics import Topic, TopicDeleted, Topics
+from rivven.errors import ErrorCode, RivvenError
+from rivven.protocol.namespaces import local, realm_of
+
+TOPICS_LISTED_MAX = 5_000
+"""Topics that a tenant's certificate names, about 2 MB at most. Further ones are counted."""
+
+DELETIONS_AT_ONCE = 200
+
+
+class Ending(Struct, frozen=True):
+    """`order` is set if the tenant's key is destroyed, and its id is that of the certificate."""
+
+    realm: str
+    number: int
+    prefixes: tuple[str, ...]
+    order: TenantOrder | None = None
+
+
+class ShardsCleared(Struct, frozen=True):
+    """These partitions of a coordinator's topic hold nothing of the realm with this number."""
+
+    number: int
+    topic: str
+    shards: tuple[int, ...]
+
+
+class EndingDone(Struct, frozen=True):
+    number: int
+
+
+class BeginEnding(Struct, frozen=True):
+    """With a `certificate_id` it is an erasure. Reply: the `Ending`, also if it had begun before."""
+
+    realm: str
+    number: int
+    principal: str = ""
+    certificate_id: str = ""
+
+
+class DeleteSomeTopics(Struct, frozen=True):
+    """Delete some topics and settings of groups. After the last, order a cluster's erasure. Reply: None."""
+
+    number: int
+
+
+class ReportShards(Struct, frozen=True):
+    """Reply: None."""
+
+    cleared: ShardsCleared
+
+
+class FinishEnding(Struct, frozen=True):
+    """Drop the realm. The sender has seen the certificate, if there is to be one. Reply: None."""
+
+    number: int
+
+
+class Endings:
+    """Implements `metadata.family.Family`. Endings go by the number of their realm."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(Ending, "ending", "realm"),
+        struct_codec(ShardsCleared, "shards-cleared", "number"),
+        struct_codec(EndingDone, "ending-done", "number"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (BeginEnding, DeleteSomeTopics, ReportShards, FinishEnding)
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.by_number: dict[int, Ending] = {}
+        self._cleared: dict[int, dict[str, set[int]]] = {}
+
+    def shards_left(self, number: int, topic: str, image: Image) -> list[int]:
+        found, cleared = image.of(Topics).by_name.get(topic), self._cleared[number].get(topic, ())
+        return [index for index in range(found.partitions if found else 0) if index not in cleared]
+
+    def deletions(self, ending: Ending, image: Image) -> tuple[Any, ...]:
+        """The events of the next `DeleteSomeTopics`. There are none once that step is done."""
+        topics = (TopicDeleted(topic.topic_id) for topic in _topics_of(ending.prefixes, image))
+        groups = (name for name in image.of(GroupConfigs).by_group if name.startswith(ending.prefixes))
+        if events := tuple(islice(topics, DELETIONS_AT_ONCE)):
+            return events
+        return tuple(GroupConfigsChanged(name, {}) for name in islice(groups, DELETIONS_AT_ONCE))
+
+    def lacks_order(self, ending: Ending, image: Image) -> bool:
+        in_cluster = bool(image.of(Nodes).by_id)
+        return in_cluster and ending.order is not None and ending.order.id not in image.of(KeyOrders).orders
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        if isinstance(command, BeginEnding):
+            return self._begin(command, image, now_ms)
+        number = command.cleared.number if isinstance(command, ReportShards) else command.number
+        ending = self.by_number.get(number)
+        if ending is None:
+            return (), None
+        if isinstance(command, ReportShards):
+            return (command.cleared,), None
+        events = self.deletions(ending, image)
+        if not events and self.lacks_order(ending, image):
+            assert ending.order is not None
+            events = image.of(KeyOrders).give(ending.order, image)[0]
+        if isinstance(command, DeleteSomeTopics):
+            return events, None
+        if events or any(self.shards_left(number, topic, image) for topic in COORDINATOR_TOPICS):
+            raise _refused(f"{ending.realm} still has topics, groups or transactional ids")
+        realms = image.of(Realms)
+        if (found := realms.find(ending.realm)) is not None and found.number == number:
+            events = realms.decide(DropRealm(ending.realm, number), image, now_ms)[0]
+        return (*events, EndingDone(number)), None  # A namespace may have gone with its tenant.
+
+    def _begin(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:
+        realms, name, number = image.of(Realms), command.realm, command.number
+        if (begun := self.by_number.get(number)) is not None:
+            if bool(command.certificate_id) != (begun.order is not None):
+                raise _refused(f"{name} is being {'erased' if begun.order else 'deleted'} already")
+            return (), begun
+        if "/" in name:
+            closed, namespace = realms.decide(ChangeNamespace(name, (), True, number), image, now_ms)
+            ending = Ending(name, number, (namespace.prefix,))
+        else:
+            closed, tenant = realms.decide(ChangeTenant(name, "erasing", number=number), image, now_ms)
+            ending = Ending(name, number, tuple(each.prefix for each in realms.namespaces_of(name)))
+            if command.certificate_id:
+                ending = replace(ending, order=_order(tenant, ending, command, image, now_ms))
+        return (*closed, ending), ending
+
+    def apply(self, event: Ending | ShardsCleared | EndingDone, version: int) -> None:
+        self.version = version
+        if isinstance(event, Ending):
+            self.by_number[event.number], self._cleared[event.number] = event, {}
+        elif isinstance(event, ShardsCleared):
+            self._cleared[event.number].setdefault(event.topic, set()).update(event.shards)
+        else:
+            del self.by_number[event.number], self._cleared[event.number]
+
+    def events(self) -> Iterator[Any]:
+        cleared = (
+            ShardsCleared(number, topic, tuple(sorted(shards)))
+            for number, topics in self._cleared.items()
+            for topic, shards in topics.items()
+        )
+        return iter([*self.by_number.values(), *cleared])
+
+
+def audit_topic_of(image: Image, tenant: str) -> str | None:
+    """The stored name of a tenant's audit topic. None if there is no such tenant, or if it is ending."""
+    realms = image.of(Realms)
+    if realms.state_of(tenant) in (None, "erasing"):
+        return None
+    return realms.namespaces[f"{tenant}/{DEFAULT_NAMESPACE}"].prefix + TRAIL_TOPIC
+
+
+def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
+    for prefix in prefixes:
+        yield from image.of(Topics).in_namespace(prefix).values()
+        yield from image.of(Topics).kept_in(prefix).values()
+
+
+def _order(tenant: Tenant, ending: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
+    if tenant.key is None:
+        raise _refused(
+            f"{tenant.name} was made without encryption, so it has no key to destroy:"
+            " delete it with rivven tenant delete"
+        )
+    topics = list(_topics_of(ending.prefixes, image))
+    order = TenantOrder(
+        command.certificate_id,
+        "shred",
+        f"tenant:{tenant.name}",
+        principal=command.principal,
+        requested_ms=now_ms,
+        key_names=(tenant.key,),
+        topics=tuple(
+            ListedTopic(realm_of(topic.name), local(topic.known_as), topic.topic_id, topic.partitions)
+            for topic in topics[:TOPICS_LISTED_MAX]
+        ),
+        topic_count=len(topics),
+    )
+    if image.of(Nodes).by_id:
+        image.of(KeyOrders).give(order, image)  # What the cluster would refuse later is refused now.
+    return order
+
+
+def _refused(reason: str) -> RivvenError:
+    return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

@@ -1,0 +1,23 @@
+"""The quotas of tenants and namespaces as people write them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from rivven.cluster.metadata.tenants.realms import QuotaChanges
+from rivven.config.amounts import plain_amount
+from rivven.errors import InvalidRequest
+
+_IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "consumer_byte_rate")
+
+
+def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
+    """Raises InvalidRequest for a value that is no amount. The machine judges names and ranges."""
+    changes = []
+    for name, value in given.items():
+        try:
+            plain = plain_amount("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
+            changes.append((name, None if plain is None else float(plain)))
+        except (ValueError, OverflowError):
+            raise InvalidRequest(f"the value of the quota {name} is no amount") from None
+    return tuple(changes)

@@ -1,0 +1,780 @@
+"""The family of tenants and their namespaces (ADR 0024). Pure.
+
+A realm is a tenant (`acme`) or a namespace (`acme/prod`). Each has an image of its own with the families in
+`NESTED`, whose commands and events travel wrapped. Topics stay in the root's image under stored names.
+"""
+
+from __future__ import annotations
+
+import hmac
+import math
+import re
+import weakref
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from ipaddress import ip_network
+from itertools import chain
+from typing import Any, ClassVar, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.family import Decided, EventCodec, F, Family, Image, struct_codec
+from rivven.cluster.metadata.nodes import TENANTS_LEVEL, Nodes
+from rivven.cluster.metadata.ownership.labels import Marks
+from rivven.cluster.metadata.quotas import QuotaFamily
+from rivven.cluster.metadata.regions import checked_regions
+from rivven.cluster.metadata.registry.subjects import REGISTRY_BYTES_MAX, Subjects
+from rivven.cluster.metadata.revocations import Revocations
+from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, RoleRevoked, Roles
+from rivven.cluster.metadata.tenants.counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, added_by
+from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
+from rivven.cluster.metadata.tenants.rule_versions import rules_version
+from rivven.cluster.metadata.tenants.sharing import Sharing
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.transforms import Transforms
+from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
+from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
+from rivven.core.shares import room, tenant_room
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
+from rivven.types import AclBinding
+
+NESTED: tuple[type[Family], ...] = (
+    ScramCredentials,
+    Acls,
+    UserSettingsFamily,
+    Tokens,
+    Revocations,
+    Roles,
+    QuotaFamily,
+    Sharing,
+    IdpIssuers,
+    DataRules,
+    Subjects,
+    Transforms,
+    Marks,
+    WasmModules,
+)
+"""The families that every realm has of its own, in the order of a snapshot."""
+
+FAMILY_OF_NESTED = {command: family for family in NESTED for command in family.commands}
+
+TENANTS_MAX = 1_000
+NAMESPACES_MAX = 10_000
+"""The namespaces of all tenants together."""
+
+NAME_CHARACTERS_MAX = 30
+"""`prod--acme` has to fit into the 63 characters of a label in a host name."""
+
+NETWORKS_MAX = 100
+"""Every login of the tenant is compared with each of them."""
+
+KEY_CHARACTERS_MAX = 256
+DEFAULT_NAMESPACE = "default"
+
+QUOTAS: Mapping[str, Literal["count", "sum", "rate"]] = {
+    "topics": "count",
+    "partitions": "count",
+    "namespaces": "count",
+    "users": "count",
+    "rules": "count",
+    SCHEMA_BYTES: "count",
+    "storage": "sum",
+    "connections": "sum",
+    "groups": "sum",
+    "transactional_ids": "sum",
+    "cache_memory": "sum",
+    "producer_byte_rate": "rate",
+    "consumer_byte_rate": "rate",
+    "producer_record_rate": "rate",
+    "request_percentage": "rate",
+    "controller_mutation_rate": "rate",
+}
+"""The metadata machine decides the counts. Sums and rates are measured by the nodes."""
+
+TENANT_QUOTAS = frozenset({"namespaces", "users"})
+"""A namespace has neither of these, so it takes no quota on them."""
+
+State = Literal["active", "suspended", "erasing"]
+QuotaChanges = tuple[tuple[str, float | None], ...]
+"""The value None removes a quota."""
+
+_SLOWEST_RATE = 0.000_001
+"""Nodes divide by their shares of a rate, which must not round to zero."""
+
+_INTERNAL = "internal topics"
+KEPT_PARTITIONS = "partitions of kept topics"
+_NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
+
+
+class Invitation(Struct, frozen=True):
+    """What is stored of the token that lets a tenant make its first administrator."""
+
+    digest: str
+    expires_at_ms: int
+
+
+class Tenant(Struct, frozen=True, omit_defaults=True):
+    """`number` is never given to another realm. No `networks` means that clients may come from anywhere."""
+
+    name: str
+    number: int = 0
+    state: State = "active"
+    quotas: dict[str, float] = {}
+    key: str | None = None
+    key_rotation_days: int | None = None
+    networks: tuple[str, ...] = ()
+    invitation: Invitation | None = None
+    display_name: str = ""
+    regions: tuple[str, ...] = ()
+    """Where its data may be. It is empty if that is anywhere."""
+
+
+class Namespace(Struct, frozen=True, omit_defaults=True):
+    """`name` is the whole name, as `acme/prod`. While `erasing` is set, nothing is created in it."""
+
+    name: str
+    number: int = 0
+    quotas: dict[str, float] = {}
+    erasing: bool = False
+    display_name: str = ""
+
+    @property
+    def prefix(self) -> str:
+        """What its stored names begin with."""
+        return prefix_for(self.name, self.number)
+
+
+class RealmEvent(Struct, frozen=True):
+    """An event of a family in `NESTED`. A `Tenant` and a `Namespace` are events too: each as it is now."""
+
+    realm: str
+    event: Any
+
+
+class RealmDropped(Struct, frozen=True):
+    """A realm is gone with its image. A tenant goes after its namespaces."""
+
+    realm: str
+
+
+class RealmsCounted(Struct, frozen=True):
+    """The highest number given out. Snapshots carry it, because that realm may be gone."""
+
+    number: int
+
+
+class CreateTenant(Struct, frozen=True):
+    """Create a tenant and its namespace `default`, and decide `first` in the tenant's realm, all or nothing.
+
+    The machine gives the number. Reply: the `Tenant`.
+    """
+
+    tenant: Tenant
+    first: tuple[Any, ...] = ()
+
+
+class SetUpTenant(Struct, frozen=True):
+    """Decide `commands` in a tenant's realm, all or nothing, and end its invitation. Reply: the `Tenant`.
+
+    With `invitation`, that has to be the digest of the tenant's invitation.
+    """
+
+    name: str
+    number: int
+    commands: tuple[Any, ...]
+    invitation: str | None = None
+    display_name: str | None = None
+
+
+class ChangeTenant(Struct, frozen=True):
+    """None leaves a field as it is, and 0 days remove `key_rotation_days`. Reply: the `Tenant`.
+
+    The state `erasing` is final. With `number`, a tenant that was made again is left alone.
+    """
+
+    name: str
+    state: State | None = None
+    quotas: QuotaChanges = ()
+    key_rotation_days: int | None = None
+    networks: tuple[str, ...] | None = None
+    display_name: str | None = None
+    invitation: Invitation | None = None
+    number: int | None = None
+    regions: tuple[str, ...] | None = None
+
+
+class CreateNamespace(Struct, frozen=True):
+    """`tenant_number` keeps it from a tenant that was made again. Reply: the `Namespace`."""
+
+    name: str
+    quotas: QuotaChanges = ()
+    tenant_number: int | None = None
+    display_name: str = ""
+
+
+class ChangeNamespace(Struct, frozen=True):
+    """`erasing` is final. Reply: the `Namespace`."""
+
+    name: str
+    quotas: QuotaChanges = ()
+    erasing: bool = False
+    number: int | None = None
+    display_name: str | None = None
+
+
+class DropRealm(Struct, frozen=True):
+    """Forget a namespace, or a tenant with its namespaces. Refused while a topic is left. Reply: None."""
+
+    realm: str
+    number: int
+
+
+class InRealm(Struct, frozen=True):
+    """A command of a family in `NESTED`, with that family's reply. It cannot reach a realm made again."""
+
+    realm: str
+    number: int
+    command: Any
+
+
+class ChangeRules(Struct, frozen=True):
+    """Commands about roles, each in another realm, all or nothing. Reply: None.
+
+    `version` is the `Realms.rules_version` of `realm` on which the sender's right was checked. If the rules
+    have changed since, it is refused with CONCURRENT_TRANSACTIONS.
+    """
+
+    realm: str
+    version: str
+    changes: tuple[InRealm, ...]
+
+
+class RealmImage(Image):
+    """The image of one realm. What is not in `NESTED`, such as topics and nodes, is read from `root`."""
+
+    def __init__(self, root: Any) -> None:
+        super().__init__(NESTED, root.broker, root.topic_names)
+        self.root = weakref.ref(root)
+        """A cycle would keep a replaced image for ever, because full collections skip lasting objects."""
+        self.has_changed = False
+        """Most namespaces never get an event, and a snapshot skips them."""
+
+    @property
+    def _root(self) -> Any:
+        if (root := self.root()) is None:
+            raise RivvenError("a snapshot has replaced the metadata", ErrorCode.REQUEST_TIMED_OUT)
+        return root
+
+    def of(self, family: type[F]) -> F:
+        return super().of(family) if family in self._families else self._root.of(family)
+
+    def apply_at(self, event: Any, version: int) -> None:
+        """The versions are those of the root, so that a realm which is made again repeats none."""
+        self.version, self.has_changed = version, True
+        self._family_of_event[type(event)].apply(event, version)
+
+    def __getattr__(self, name: str) -> Any:
+        """The shortcuts of `MetadataImage`. They are listed, so that none gives the root's users or rules."""
+        if name in _SHARED:
+            return getattr(self._root, name)
+        if name in ("scram_verifier", "scram_users"):
+            return getattr(self.of(ScramCredentials), name.removeprefix("scram_"))
+        if name == "scram_credentials":
+            return self.of(ScramCredentials).verifiers
+        raise AttributeError(name)
+
+    @property
+    def acls(self) -> tuple[int, tuple[AclBinding, ...]]:
+        return self.of(Acls).version, self.of(Acls).bindings
+
+    @property
+    def has_credentials(self) -> bool:
+        return self.of(ScramCredentials).user_count > 0
+
+
+_SHARED = frozenset(
+    (
+        "topics",
+        "topics_by_id",
+        "topics_version",
+        "view",
+        "nodes",
+        "broker_configs",
+        "cluster_id",
+        "realms",
+        "translation_for",
+    )
+)
+NESTED_CODECS = {codec.event: codec for family in NESTED for codec in family.codecs}
+_BUILDERS = {codec.kind: codec.build for codec in NESTED_CODECS.values()}
+
+
+def _wrapped_key(outer: RealmEvent) -> str:
+    codec = NESTED_CODECS[type(outer.event)]
+    return f"{outer.realm}/{codec.kind}/{codec.key(outer.event)}"
+
+
+def _wrapped_members(outer: RealmEvent) -> dict[str, Any]:
+    codec = NESTED_CODECS[type(outer.event)]
+    return {"realm": outer.realm, "event": {"kind": codec.kind, **codec.members(outer.event)}}
+
+
+def _wrapped(document: dict[str, Any]) -> RealmEvent:
+    return RealmEvent(document["realm"], _BUILDERS[document["event"]["kind"]](document["event"]))
+
+
+class Realms:
+    """Implements `metadata.family.Family`. Its `version` changes with every event of every realm."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(Tenant, "tenant", "name"),
+        struct_codec(Namespace, "namespace", "name"),
+        struct_codec(RealmDropped, "realm-dropped", "realm"),
+        struct_codec(RealmsCounted, "realms-counted", "number"),
+        EventCodec(RealmEvent, "in-realm", _wrapped_key, _wrapped_members, _wrapped),
+    )
+    commands: ClassVar[tuple[type, ...]] = (
+        *(CreateTenant, SetUpTenant, ChangeTenant),
+        *(CreateNamespace, ChangeNamespace, DropRealm, InRealm, ChangeRules),
+    )
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.layout_version = 0
+        """The version at which a `Tenant` or a `Namespace` last came, changed or went."""
+        self.last_number = 0
+        """It is above 0 once there has been a tenant, even if all are gone."""
+        self.tenants: dict[str, Tenant] = {}
+        self.namespaces: dict[str, Namespace] = {}
+        self.images: dict[str, RealmImage] = {}
+        self.root: Callable[[], Any] = lambda: None
+        """Gives the image that holds this family. That image sets it."""
+        self.entries = 0
+        """The sum of all counts of all realms, without the bytes of schemas."""
+        self._schema_bytes = 0
+        self._code_bytes = 0
+        self._names_in: dict[str, dict[str, None]] = {}
+        self._held: Counter[tuple[str, str]] = Counter()
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def find(self, realm: str) -> Tenant | Namespace | None:
+        return self.tenants.get(realm) or self.namespaces.get(realm)
+
+    def tenant(self, name: str, number: int | None = None) -> Tenant:
+        """Raises RESOURCE_NOT_FOUND."""
+        found = self.tenants.get(name)
+        if found is None or number not in (None, found.number):
+            raise RivvenError("there is no such tenant", ErrorCode.RESOURCE_NOT_FOUND)
+        return found
+
+    def namespace(self, name: str, number: int | None = None) -> Namespace:
+        """Raises RESOURCE_NOT_FOUND."""
+        found = self.namespaces.get(name)
+        if found is None or number not in (None, found.number):
+            raise RivvenError("there is no such namespace", ErrorCode.RESOURCE_NOT_FOUND)
+        return found
+
+    def namespaces_of(self, tenant: str) -> list[Namespace]:
+        return [self.namespaces[name] for name in self._names_in.get(tenant, ())]
+
+    def state_of(self, realm: str) -> State | None:
+        """The state of a realm, which for a namespace includes its tenant's. None if there is none."""
+        found = self.find(realm)
+        if isinstance(found, Namespace):
+            return "erasing" if found.erasing else self.tenants[tenant_of(realm)].state
+        return None if found is None else found.state
+
+    def held(self, realm: str, quota: str) -> int:
+        """What a realm has of a quota that is a count. A tenant's figure includes its namespaces."""
+        return len(self._names_in.get(realm, ())) if quota == "namespaces" else self._held[realm, quota]
+
+    def rules_version(self, realm: str) -> str:
+        """Differs after any change of roles or ACLs in a realm, in its tenant, or in its namespaces."""
+        names = {realm, tenant_of(realm), *self._names_in.get(realm, ())}
+        return rules_version(
+            (found.number, self.images[name]) for name in names if (found := self.find(name))
+        )
+
+    def check_open(self, realm: str) -> None:
+        """Raises POLICY_VIOLATION if nothing may be created in this realm any more."""
+        if self.state_of(realm) == "erasing":
+            raise RivvenError(f"{realm} is being erased", ErrorCode.POLICY_VIOLATION)
+
+    def check_room(self, realm: str, quota: str, added: int) -> None:
+        """Raises POLICY_VIOLATION if that many more would exceed the quota of the realm or of its tenant."""
+        for name in dict.fromkeys((realm, tenant_of(realm))):
+            if added > 0:
+                _check_quota(self.find(name), quota, self.held(name, quota) + added)
+
+    def check_schema_room(self, tenant: str, added: int) -> None:
+        """Raises POLICY_VIOLATION unless a tenant, or the root, has room for more bytes in its registry."""
+        used = self._schema_bytes + self.root().of(Subjects).size
+        if added > max(0, REGISTRY_BYTES_MAX - used) and not tenant:
+            reason = f"all schemas together take at most {REGISTRY_BYTES_MAX >> 20} MiB"
+            raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
+        held, parties = self._held[tenant, SCHEMA_BYTES], len(self.tenants) + 1
+        if tenant and added > tenant_room(0, held, parties, used, REGISTRY_BYTES_MAX):
+            raise RivvenError("the tenant has its share of the room for schemas", ErrorCode.POLICY_VIOLATION)
+
+    def check_code_room(self, tenant: str, added: int) -> None:
+        """Raises POLICY_VIOLATION unless a tenant, or the root, has room for more bytes of Wasm modules."""
+        of_root = self.root().of(WasmModules).size
+        used, held = self._code_bytes + of_root, self._held[tenant, CODE_BYTES]
+        if tenant:
+            free = tenant_room(0, held, len(self.tenants) + 1, used, CODE_BYTES_MAX)
+        else:
+            free = room(of_root, used, CODE_BYTES_MAX)
+        if added > free:
+            reason = f"the module does not fit into your share of the {CODE_BYTES_MAX >> 20} MiB for modules"
+            raise RivvenError(f"{reason}; remove one first", ErrorCode.POLICY_VIOLATION)
+
+    def count_topic(self, topic: Topic, step: int) -> None:
+        """The root's image takes a topic off before it changes and adds it after, so no quota walks all."""
+        if not (realm := realm_of(topic.name)):
+            return
+        if topic.internal:
+            self._add(realm, _INTERNAL, step)
+        elif topic.kept is not None:
+            self._add(realm, KEPT_PARTITIONS, step * topic.partitions)
+        else:
+            self._add(realm, "topics", step)
+            self._add(realm, "partitions", step * topic.partitions)
+
+    def keep_versions(self, old: Realms) -> None:
+        """See `ScramCredentials.keep_versions`."""
+        for name, tenant in self.tenants.items():
+            if name in old.tenants and old.tenants[name].number == tenant.number:
+                self.images[name].of(ScramCredentials).keep_versions(old.images[name].of(ScramCredentials))
+
+    # -- deciding --------------------------------------------------------------------------------------------
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        match command:
+            case InRealm():
+                return self._in_realms((command,), now_ms)
+            case ChangeRules(realm, version, changes):
+                if version != self.rules_version(realm):
+                    raise RivvenError("the rules have changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
+                return self._in_realms(changes, now_ms)[0], None
+            case CreateTenant():
+                return self._create_tenant(command, image, now_ms)
+            case SetUpTenant():
+                return self._set_up(command, image, now_ms)
+            case ChangeTenant():
+                return self._change_tenant(command, image)
+            case CreateNamespace():
+                return self._create_namespace(command)
+            case ChangeNamespace():
+                return self._change_namespace(command)
+        return self._drop(command)
+
+    def _numbered(self, realm: str, number: int) -> Tenant | Namespace:
+        return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
+
+    def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
+        """Each command is for another realm, and together they have to fit. The reply is that of the last."""
+        decided: list[RealmEvent] = []
+        added, reply = Counter[tuple[str, str]](), None
+        for command in commands:
+            realm = self._numbered(command.realm, command.number).name
+            self.check_open(realm)
+            events, reply = _decide_nested(self.images[realm], command.command, now_ms)
+            decided += [RealmEvent(realm, event) for event in events]
+            for deleted in (event for event in events if isinstance(event, RoleDeleted)):
+                decided += self._members_left(realm, deleted.name)
+            if users := deleted_users(self.images[realm], events):
+                for name in self._names_in.get(realm, ()):
+                    ended = self.images[name].of(Roles).revoked_with(users)
+                    decided += [RealmEvent(name, event) for event in ended]
+            for count, step in added_by(events, self.images[realm]).items():
+                added.update({(name, count): step for name in (realm, tenant_of(realm))})
+        for (name, count), step in (+added).items():
+            wanted = self.held(name, count) + step
+            _check_quota(self.find(name), count, wanted)
+            if count == SCHEMA_BYTES:
+                self.check_schema_room(tenant_of(name), step)
+            if count == CODE_BYTES:
+                self.check_code_room(tenant_of(name), step)
+            if wanted > BOUNDS[count]:
+                raise RivvenError(f"a tenant has at most {BOUNDS[count]} {count}", ErrorCode.POLICY_VIOLATION)
+        return tuple(decided), reply
+
+    def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
+        """Take a deleted role from its members in the tenant's other realms, where it now means nothing."""
+        tenant = tenant_of(deleted_in)
+        others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
+        defining = {name for name in others if knows_role(self.images[name], role)}
+        for name in others if tenant not in defining else ():
+            needed = bool(defining) if name == tenant else name in defining
+            members = () if needed else self.images[name].of(Roles).members_of(role)
+            for start in range(0, len(members), MEMBERS_PER_COMMAND_MAX):
+                yield RealmEvent(name, RoleRevoked(role, members[start : start + MEMBERS_PER_COMMAND_MAX]))
+
+    def _create_tenant(self, command: CreateTenant, image: Image, now_ms: int) -> Decided:
+        asked = command.tenant
+        check_name("tenant", asked.name)
+        check_level(image.of(Nodes))
+        if asked.name in self.tenants:
+            raise RivvenError("there is such a tenant already", ErrorCode.DUPLICATE_RESOURCE)
+        if len(self.tenants) >= TENANTS_MAX:
+            raise RivvenError(f"there can be at most {TENANTS_MAX} tenants", ErrorCode.POLICY_VIOLATION)
+        if asked.key is not None:
+            if not 0 < len(asked.key) <= KEY_CHARACTERS_MAX or not asked.key.isprintable():
+                raise InvalidRequest(f"a key's name has 1 to {KEY_CHARACTERS_MAX} printable characters")
+            if any(other.key == asked.key for other in self.tenants.values()):
+                raise RivvenError("another tenant has this key", ErrorCode.DUPLICATE_RESOURCE)
+        tenant = replace(
+            asked,
+            number=self.last_number + 1,
+            state="active",
+            quotas=changed_quotas({}, asked.quotas.items(), of_tenant=True),
+            key_rotation_days=_checked_days(asked.key_rotation_days),
+            networks=_checked_networks(asked.networks),
+            regions=checked_regions(asked.regions, image, f"tenant {asked.name}"),
+        )
+        _check_quota(tenant, "namespaces", 1)
+        self._check_namespaces()
+        default = Namespace(f"{tenant.name}/{DEFAULT_NAMESPACE}", tenant.number + 1)
+        first = self._together(tenant, RealmImage(image), command.first, now_ms)
+        return (tenant, default, *first), tenant
+
+    def _set_up(self, command: SetUpTenant, image: Image, now_ms: int) -> Decided:
+        tenant = self.tenant(command.name, command.number)
+        if command.invitation is not None and not is_invited(tenant, command.invitation, now_ms):
+            raise RivvenError("the invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)
+        self.check_open(tenant.name)
+        trial = RealmImage(image)
+        for event in self.images[tenant.name].events():
+            trial.apply(event)
+        events = self._together(tenant, trial, command.commands, now_ms)
+        changed = replace(tenant, invitation=None, display_name=command.display_name or tenant.display_name)
+        return (*events, *([] if changed == tenant else [changed])), changed
+
+    def _together(
+        self, tenant: Tenant, trial: RealmImage, commands: Iterable[Any], now_ms: int
+    ) -> list[RealmEvent]:
+        """The events of several commands. Each sees those before it in `trial`, which is thrown away.
+
+        No quota applies, because a tenant that has used up its users must still get an administrator.
+        """
+        decided = []
+        for command in commands:
+            for event in _decide_nested(trial, command, now_ms)[0]:
+                trial.apply(event)
+                decided.append(RealmEvent(tenant.name, event))
+        return decided
+
+    def _change_tenant(self, command: ChangeTenant, image: Image) -> Decided:
+        tenant = self.tenant(command.name, command.number)
+        changed = replace(
+            tenant,
+            state=command.state or tenant.state,
+            invitation=command.invitation or tenant.invitation,
+            display_name=tenant.display_name if command.display_name is None else command.display_name,
+            quotas=changed_quotas(tenant.quotas, command.quotas, of_tenant=True),
+        )
+        if command.key_rotation_days is not None:
+            changed = replace(changed, key_rotation_days=_checked_days(command.key_rotation_days or None))
+        if command.networks is not None:
+            changed = replace(changed, networks=_checked_networks(command.networks))
+        if command.regions is not None:
+            changed = replace(
+                changed, regions=checked_regions(command.regions, image, f"tenant {tenant.name}")
+            )
+        if changed == tenant:
+            return (), tenant
+        self.check_open(tenant.name)
+        return (changed,), changed
+
+    def _create_namespace(self, command: CreateNamespace) -> Decided:
+        tenant, _, name = command.name.partition("/")
+        self.tenant(tenant, command.tenant_number)
+        check_name("namespace", name)
+        self.check_open(tenant)
+        if command.name in self.namespaces:
+            raise RivvenError("there is such a namespace already", ErrorCode.DUPLICATE_RESOURCE)
+        quotas = changed_quotas({}, command.quotas, of_tenant=False)
+        self.check_room(tenant, "namespaces", 1)
+        self._check_namespaces()
+        # A tenant that took them all would keep the operator from creating another tenant.
+        if not room(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
+            raise RivvenError("the tenant has its share of all namespaces", ErrorCode.POLICY_VIOLATION)
+        made = Namespace(command.name, self.last_number + 1, quotas, display_name=command.display_name)
+        return (made,), made
+
+    def _check_namespaces(self) -> None:
+        if len(self.namespaces) >= NAMESPACES_MAX:
+            raise RivvenError(f"there can be at most {NAMESPACES_MAX} namespaces", ErrorCode.POLICY_VIOLATION)
+
+    def _change_namespace(self, command: ChangeNamespace) -> Decided:
+        namespace = self.namespace(command.name, command.number)
+        if command.erasing:
+            _check_not_default(namespace)
+        quotas = changed_quotas(namespace.quotas, command.quotas, of_tenant=False)
+        changed = replace(namespace, quotas=quotas, erasing=namespace.erasing or command.erasing)
+        if command.display_name is not None:
+            changed = replace(changed, display_name=command.display_name)
+        if changed == namespace:
+            return (), namespace
+        self.check_open(namespace.name)
+        return (changed,), changed
+
+    def _drop(self, command: DropRealm) -> Decided:
+        found = self._numbered(command.realm, command.number)
+        if isinstance(found, Namespace):
+            _check_not_default(found)
+        if any(self._held[found.name, count] for count in ("topics", _INTERNAL, KEPT_PARTITIONS)):
+            raise InvalidRequest(f"{found.name} still has topics")
+        return tuple(map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
+
+    # -- applying --------------------------------------------------------------------------------------------
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        if isinstance(event, RealmEvent):
+            inner = self.images[event.realm]
+            for count, step in added_by((event.event,), inner).items():
+                self._add(event.realm, count, step)
+            inner.apply_at(event.event, version)
+            return
+        self.layout_version = version
+        if isinstance(event, RealmDropped):
+            self._forget(event.realm)
+            return
+        self.last_number = max(self.last_number, event.number)
+        if isinstance(event, RealmsCounted):
+            return
+        if isinstance(event, Tenant):
+            self.tenants[event.name] = event
+        else:
+            self.namespaces[event.name] = event
+            self._names_in.setdefault(tenant_of(event.name), {})[event.name] = None
+        if event.name not in self.images:
+            self.images[event.name] = RealmImage(self.root())
+            self.images[event.name].version = version
+
+    def _forget(self, realm: str) -> None:
+        for quota in BOUNDS:
+            self._add(realm, quota, -self._held[realm, quota])
+        del self.images[realm]
+        if realm in self.tenants:
+            del self.tenants[realm], self._names_in[realm]
+        else:
+            del self.namespaces[realm], self._names_in[tenant_of(realm)][realm]
+
+    def _add(self, realm: str, quota: str, step: int) -> None:
+        if quota == SCHEMA_BYTES:
+            self._schema_bytes += step
+        elif quota == CODE_BYTES:
+            self._code_bytes += step
+        else:
+            self.entries += step
+        for name in {realm, tenant_of(realm)} if step else ():
+            self._held[name, quota] += step
+            if not self._held[name, quota]:
+                del self._held[name, quota]
+
+    def events(self) -> Iterator[Any]:
+        if not self.last_number:
+            return iter(())
+        own = [RealmsCounted(self.last_number), *self.tenants.values(), *self.namespaces.values()]
+        inner = [(realm, image.events()) for realm, image in self.images.items() if image.has_changed]
+        return chain(own, (RealmEvent(realm, event) for realm, events in inner for event in events))
+
+
+def _decide_nested(image: RealmImage, command: Any, now_ms: int) -> Decided:
+    family = FAMILY_OF_NESTED.get(type(command))
+    if family is None:
+        raise InvalidRequest("a realm has no such command")
+    return image.of(family).decide(command, image, now_ms)
+
+
+def knows_role(image: Image, role: str) -> bool:
+    """Whether a realm defines a role, or has an ACL about it."""
+    principal = f"Role:{role}"
+    return role in image.of(Roles).roles or any(
+        rule.principal == principal for rule in image.of(Acls).bindings
+    )
+
+
+def is_invited(tenant: Tenant, digest: str, now_ms: int) -> bool:
+    invitation = tenant.invitation
+    if invitation is None or tenant.state != "active":
+        return False
+    return hmac.compare_digest(invitation.digest, digest) and now_ms < invitation.expires_at_ms
+
+
+def check_name(what: str, name: str) -> None:
+    """Raises InvalidRequest for a text that cannot name a tenant, or a namespace within its tenant."""
+    if len(name) > NAME_CHARACTERS_MAX or not _NAME.fullmatch(name):
+        raise InvalidRequest(
+            f"a {what}'s name has 1 to {NAME_CHARACTERS_MAX} lower-case letters and digits,"
+            " with single hyphens between them"
+        )
+
+
+def check_level(nodes: Nodes) -> None:
+    """Raises UNSUPPORTED_VERSION while a node could meet a tenant that it does not understand."""
+    if not nodes.by_id or nodes.level >= TENANTS_LEVEL:
+        return
+    older = [str(key) for key, node in nodes.by_id.items() if node.member and node.levels[1] < TENANTS_LEVEL]
+    reason = f"tenants need cluster level {TENANTS_LEVEL}, and the cluster is at {nodes.level}; "
+    if older:
+        reason += f"an older version runs on node {', '.join(older)}: upgrade it, then "
+    raise RivvenError(reason + "run `rivven cluster upgrade`", ErrorCode.UNSUPPORTED_VERSION)
+
+
+def _check_not_default(namespace: Namespace) -> None:
+    if namespace.name.endswith(f"/{DEFAULT_NAMESPACE}"):
+        raise InvalidRequest(f"the namespace {DEFAULT_NAMESPACE} ends only with its tenant")
+
+
+def _check_quota(owner: Tenant | Namespace | None, quota: str, wanted: int) -> None:
+    if owner is not None and wanted > owner.quotas.get(quota, math.inf):
+        what = f"{type(owner).__name__.lower()} {owner.name}"
+        reason = f"the quota {quota}={owner.quotas[quota]:.0f} of {what} would be exceeded"
+        raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
+
+
+def changed_quotas(
+    present: Mapping[str, float], changes: Iterable[tuple[str, float | None]], *, of_tenant: bool
+) -> dict[str, float]:
+    quotas = dict(present)
+    for name, value in changes:
+        if name not in QUOTAS:
+            raise InvalidRequest(f"{name[:40]!r} is no quota; there are {', '.join(QUOTAS)}")
+        if name in TENANT_QUOTAS and not of_tenant:
+            raise InvalidRequest(f"only a tenant has the quota {name}")
+        if value is None:
+            quotas.pop(name, None)
+            continue
+        if QUOTAS[name] == "rate" and not _SLOWEST_RATE <= value < 2**63:
+            raise InvalidRequest(f"the quota {name} is a number from {_SLOWEST_RATE:f} and below 2^63")
+        if QUOTAS[name] != "rate" and not (0 <= value < 2**63 and value == int(value)):
+            raise InvalidRequest(f"the quota {name} is a whole number from 0 and below 2^63")
+        quotas[name] = float(value)
+    return dict(sorted(quotas.items()))
+
+
+def _checked_days(days: int | None) -> int | None:
+    if days is not None and not 0 < days <= 36_500:
+        raise InvalidRequest("key_rotation_days is 1 to 36500")
+    return days
+
+
+def _checked_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
+    if len(networks) > NETWORKS_MAX:
+        raise InvalidRequest(f"a tenant has at most {NETWORKS_MAX} networks")
+    checked: dict[str, None] = {}
+    for text in networks:
+        try:
+            checked[str(ip_network(text))] = None
+        except ValueError:
+            raise InvalidRequest(f"{text[:60]!r} is no network, such as 10.0.0.0/8") from None
+    return tuple(checked)

@@ -1,0 +1,73 @@
+"""What the machine asks of topics and settings of groups that have a stored name. Pure.
+
+It is decided with the change itself, so that nothing is created in a namespace that is being erased, and so
+that two requests cannot both take the last topic of a quota.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, RestoreTopic
+from rivven.cluster.metadata.group_configs import GROUPS_MAX, GroupConfigs, GroupConfigsChanged
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS
+from rivven.cluster.metadata.tenants.sharing import Sharing
+from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
+from rivven.core.shares import room
+from rivven.errors import ErrorCode, RivvenError
+from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant_of
+
+
+def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image: MetadataImage) -> None:
+    """Raises RivvenError for a decision that its namespace does not allow."""
+    if isinstance(command, CreateTopic | CreatePartitions | RestoreTopic) and looks_stored(command.name):
+        realm = _open_namespace(command.name, image)
+        before = image.topics.get(command.name)
+        if before is None and image.realms.images[realm].of(Sharing).has_alias(command.name):
+            raise RivvenError("an import has this name", ErrorCode.INVALID_TOPIC_EXCEPTION)
+        if not reply.internal:
+            image.realms.check_room(realm, "topics", 0 if before else 1)
+            added = reply.partitions - (before.partitions if before else 0)
+            image.realms.check_room(realm, "partitions", added)
+            if not isinstance(command, RestoreTopic):  # Kept partitions count there already.
+                _check_share_of_partitions(tenant_of(realm), added, image)
+    # Before the first tenant, any text is a group id of the root.
+    for event in events if image.realms.last_number else ():
+        if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
+            _check_share_of_settings(_open_namespace(event.group_id, image), event.group_id, image)
+
+
+def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) -> None:
+    """Even without a quota, a tenant leaves room for the others."""
+    nodes, topics = len(image.nodes.hosts), image.of(Topics)
+    bound = min(CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX * (nodes or 1))
+    if nodes and topics.partition_count:
+        # The nodes are full at this many partitions, if further ones have as many replicas as these.
+        fitting = (
+            nodes * PARTITIONS_TOTAL_MAX * topics.partition_count // max(1, topics.replica_counts.total())
+        )
+        bound = min(CLUSTER_PARTITIONS_MAX, fitting)
+    held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, KEPT_PARTITIONS)
+    if added > room(held, topics.partition_count, bound):
+        raise RivvenError("the tenant has its share of all partitions", ErrorCode.POLICY_VIOLATION)
+
+
+def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> None:
+    groups = image.of(GroupConfigs).by_group
+    # Only a pool that is nearly full can refuse, so the groups are rarely counted.
+    if group not in groups and not room(len(groups), len(groups), GROUPS_MAX):
+        held = sum(name.startswith(f"@{tenant_of(realm)}/") for name in groups)
+        if not room(held, len(groups), GROUPS_MAX):
+            raise RivvenError(
+                "the tenant has its share of all groups with settings", ErrorCode.POLICY_VIOLATION
+            )
+
+
+def _open_namespace(stored: str, image: MetadataImage) -> str:
+    realm = realm_of(stored)
+    namespace = image.realms.namespaces.get(realm)
+    if namespace is None or namespace.prefix != prefix_of(stored):
+        raise RivvenError("there is no such namespace", ErrorCode.INVALID_TOPIC_EXCEPTION)
+    image.realms.check_open(realm)
+    return realm

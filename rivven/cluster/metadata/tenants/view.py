@@ -1,0 +1,115 @@
+"""The metadata service as one tenant or namespace sees it."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable
+from typing import Any, cast
+
+from rivven.cluster.metadata.commands import (
+    AlterTopicConfigs,
+    CreatePartitions,
+    CreateTopic,
+    DeleteTopic,
+    InitialiseCluster,
+)
+from rivven.cluster.metadata.group_configs import AlterGroupConfigs
+from rivven.cluster.metadata.image import ImageReplaced, MetadataImage
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.realms import (
+    InRealm,
+    Namespace,
+    RealmDropped,
+    RealmEvent,
+    RealmImage,
+    Tenant,
+)
+from rivven.errors import ErrorCode, RivvenError
+
+Listener = Callable[[tuple[Any, ...]], None]
+
+_WITH_STORED_NAMES = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs, AlterGroupConfigs)
+
+
+class RealmMetadata(MetadataService):
+    """Serves handlers and services that were written for the root. Raises RESOURCE_NOT_FOUND.
+
+    It stays bound to the realm as it was numbered when this was made. Once that is gone, the image is empty.
+    Commands about topics and settings of groups go to the root as they are, and all others into the realm.
+    """
+
+    def __init__(self, metadata: MetadataService, realm: str) -> None:
+        found = metadata.image.realms.find(realm)
+        if found is None:
+            raise RivvenError("there is no such tenant or namespace", ErrorCode.RESOURCE_NOT_FOUND)
+        self.root, self.realm, self.number = metadata, realm, found.number
+        self.node_id, self._entropy = metadata.node_id, metadata._entropy
+        self._runner, self._broker = metadata._runner, metadata._broker
+        self._listeners: list[Listener] = []
+        self._empty: RealmImage | None = None
+
+    @property
+    def exists(self) -> bool:
+        found = self.root.image.realms.find(self.realm)
+        return found is not None and found.number == self.number
+
+    @property
+    def image(self) -> MetadataImage:
+        if self.exists:
+            return cast(MetadataImage, self.root.image.realms.images[self.realm])
+        if self._empty is None:
+            self._empty = RealmImage(self.root.image)
+            self._empty.version = self.root.image.version
+        self._empty.root = weakref.ref(self.root.image)
+        return cast(MetadataImage, self._empty)
+
+    def on_commit(self, listener: Listener) -> None:
+        """The listener hears this realm's events unwrapped, and each change of its `Tenant` or `Namespace`.
+
+        The end of the realm is an `ImageReplaced`, and the last that the listener hears.
+        """
+        if not self._listeners:
+            if self.root.realm_views is None:
+                views: dict[str, list[RealmMetadata]] = {}
+                root, self.root.realm_views = self.root, views
+                root.on_commit(lambda events: _tell(root, views, events))
+            self.root.realm_views.setdefault(self.realm, []).append(self)
+        self._listeners.append(listener)
+
+    async def start(self) -> None:
+        """The root's service owns the journal."""
+
+    async def close(self) -> None:
+        """The root's service owns the journal."""
+
+    async def next_producer_id(self) -> int:
+        return await self.root.next_producer_id()
+
+    def _submitted(self, command: Any) -> asyncio.Future[Any]:
+        # `InitialiseCluster` changes nothing. Handlers send it to bring this node up to date.
+        if not isinstance(command, (*_WITH_STORED_NAMES, InitialiseCluster)):
+            command = InRealm(self.realm, self.number, command)
+        return self.root._submitted(command)
+
+
+def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]) -> None:
+    """One listener serves all realms, so that a commit costs only the realms that it is about."""
+    news: dict[str, list[Any]] = {}
+    for event in events:
+        if isinstance(event, RealmEvent):
+            news.setdefault(event.realm, []).append(event.event)
+        elif isinstance(event, Tenant | Namespace):
+            for each in (event, *root.image.realms.namespaces_of(event.name)):
+                news.setdefault(each.name, []).append(event)
+        elif isinstance(event, RealmDropped):
+            news.setdefault(event.realm, [])
+        elif isinstance(event, ImageReplaced):
+            news = {realm: [event] for realm in views}
+    for realm, told in news.items():
+        listening = views.pop(realm, [])
+        if staying := [view for view in listening if view.exists]:
+            views[realm] = staying
+        for view in listening:
+            for listener in view._listeners:
+                listener(tuple(told) if view.exists else (ImageReplaced(),))

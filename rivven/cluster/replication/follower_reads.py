@@ -1,0 +1,262 @@
+"""Reads a leader's log for one follower and one partition: batches, or the word to cut or to begin anew."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from rivven.cluster.replication.leader_state import Leadership, misses_tombstones
+from rivven.cluster.replication.messages import Diverged, Part, Position, Restart, Skipped
+from rivven.cluster.replication.replica import Replica
+from rivven.cluster.replication.throttle import ByteRate
+from rivven.errors import StorageFailed
+from rivven.log.aborted import Aborted, decode_entries, emptied
+from rivven.log.batch_search import ReadResult
+from rivven.log.files import Buffer
+from rivven.log.partition_log import PartitionLog
+from rivven.log.segment import RELATIVE_OFFSET_MAX
+from rivven.log.threads import on_worker
+from rivven.log.true_times import times_path
+from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
+from rivven.records.stored import with_true_timestamps
+
+READ_BYTES = 1 << 20
+SHARED_BYTES_MAX = 16 << 20
+"""Memory for what followers are about to read."""
+
+
+def _has_wrong_times(log: PartitionLog, result: ReadResult) -> bool:
+    """Whether the batches are from a segment with a times file, which followers do not get."""
+    loaded = log.usable()
+    if not result.size or result.first_offset >= loaded.active.base_offset:
+        return False
+    segment = loaded.segments[loaded.number_of(result.first_offset)]
+    if segment.index is None:  # That file is read together with the index.
+        return log.context.files.exists(times_path(segment.data.path))
+    return segment.wrong_timestamps
+
+
+async def _aborted_without_marker(log: PartitionLog) -> list[Aborted]:
+    """A repair gave up their markers, so on a follower the producer's next commit would show them."""
+    return [
+        each
+        for part in log.usable().notes.given_up
+        for each in decode_entries(await log.aborted_entries(part.first_offset, part.next_offset))
+        if part.first_offset <= each.marker_offset < part.next_offset
+    ]
+
+
+def _may_lack_markers(log: PartitionLog, offset: int) -> bool:
+    given_up = log.usable().notes.given_up
+    return bool(given_up and log.transactions) and any(offset < part.first_offset for part in given_up)
+
+
+class SharedReads:
+    """Gives all followers the producer's own buffer, or the one that was read for the first. Only uncommitted
+    batches are shared, which no compaction changes."""
+
+    def __init__(self) -> None:
+        self._reads: dict[tuple[Leadership, int], tuple[ReadResult, int]] = {}
+        self._bytes = 0
+
+    def clear(self) -> None:
+        self._reads.clear()
+        self._bytes = 0
+
+    def keep_written(self, replica: Replica, leadership: Leadership) -> None:
+        """Take over those of the replica's large batches that have reached the file."""
+        while replica.unwritten and replica.unwritten[0].next_offset <= replica.log.written_end:
+            result = replica.unwritten.pop(0)
+            self._keep(leadership, result.first_offset, result, len(leadership.counted) - 1)
+
+    def _keep(self, leadership: Leadership, offset: int, result: ReadResult, takers: int) -> None:
+        if takers > 0 and self._bytes < SHARED_BYTES_MAX:
+            self._reads[leadership, offset] = result, takers
+            self._bytes += result.size
+
+    def read(self, replica: Replica, leadership: Leadership, offset: int, size: int) -> ReadResult | None:
+        """Written batches from `offset` on, None if a thread has to read them. Raises RivvenError."""
+        log, fresh = replica.log, offset >= replica.high_watermark
+        result: ReadResult | None
+        if fresh and (shared := self._reads.pop((leadership, offset), None)):
+            result, takers = shared
+            self._bytes -= result.size
+        else:
+            result = log.reader.read(offset, size, log.written_end, at_least_one=True)
+            if result is not None and (_has_wrong_times(log, result) or _may_lack_markers(log, offset)):
+                return None
+            takers = len(leadership.counted) - 1
+        if fresh and result and result.size:
+            self._keep(leadership, offset, result, takers - 1)
+        return result
+
+
+class Feed:
+    """A follower's accepted position, and what it has been told since."""
+
+    __slots__ = (
+        "_cold",
+        "_skip",
+        "allowance",
+        "diverged",
+        "hungry",
+        "leadership",
+        "node",
+        "position",
+        "rates",
+        "replica",
+        "told",
+    )
+
+    def __init__(
+        self,
+        node: int,
+        replica: Replica,
+        leadership: Leadership,
+        position: Position,
+        diverged: Diverged | None,
+    ) -> None:
+        self.node = node
+        self.replica = replica
+        self.leadership = leadership
+        self.position = position
+        self.diverged = diverged
+        self.hungry = True
+        """True if the follower has no batches for this position yet, and none are being read from the
+        disk."""
+        self.told = position.high_watermark, position.log_start, position.remote_end
+        self.rates: Sequence[ByteRate] = ()
+        self.allowance = 0
+        """The bytes that `rates` have granted for this position. It is 0 without a throttle."""
+        self._cold: tuple[tuple[int, int], ReadResult] | None = None
+        self._skip: Restart | None = None
+
+    @property
+    def valid(self) -> bool:
+        return self.replica.leadership is self.leadership and self.node in self.leadership.followers
+
+    @property
+    def due(self) -> bool:
+        """Whether there is something to send at once."""
+        behind = self.position.end < self.replica.log.written_end
+        return self.hungry and (behind or self.diverged is not None or self._restarts)
+
+    @property
+    def stale(self) -> bool:
+        """Whether its high watermark, log start or remote end is behind, which can wait a moment."""
+        replica, (committed, start, remote_end) = self.replica, self.told
+        if committed < replica.high_watermark or start < replica.log_start_offset:
+            return True
+        return replica.remote is not None and remote_end != replica.remote.trusted_end
+
+    @property
+    def _restarts(self) -> bool:
+        return self.leadership.must_restart(self.node, self.replica.log, self.position)
+
+    def news(self) -> Part:
+        position, replica = self.position, self.replica
+        committed, start = replica.high_watermark, replica.log_start_offset
+        part = Part(position.partition, position.leader_epoch, position.end, committed, start)
+        part.diverged = self.diverged
+        if replica.remote is not None:
+            part.remote_end, part.era = replica.remote.trusted_end, replica.remote.era
+        self.told = committed, start, part.remote_end
+        return part
+
+    def _boundary(self) -> int | None:
+        """Where a follower that is new, or lacks what only the bucket has, begins. Raises RivvenError."""
+        remote, end = self.replica.remote, self.position.end
+        if remote is None or (end and end >= self.replica.local_start_offset):
+            return None
+        return remote.boundary()
+
+    async def _prepare_skip(self, boundary: int) -> None:
+        from rivven.cluster.tiering.replica_bootstrap import producers_at
+
+        log, remote = self.replica.log, self.replica.remote
+        assert remote is not None
+        start, epochs = remote.start, log.usable().epochs.between(0, boundary)
+        skipped = Skipped(start, remote.era, await producers_at(log, boundary))
+        self._skip = Restart(boundary, epochs, log.tombstones_end, skipped)
+
+    def _wanted(self) -> tuple[int, int]:
+        """Where to read, and the state of compaction that the bytes must have."""
+        log = self.replica.log
+        return log.log_start_offset if self._restarts else self.position.end, log.tombstones_end
+
+    async def read_cold(self) -> None:
+        """Read what `take` could not. Raises RivvenError."""
+        if (boundary := self._boundary()) is not None:
+            await self._prepare_skip(boundary)
+            return
+        log, wanted = self.replica.log, self._wanted()
+        aborted = await _aborted_without_marker(log) if _may_lack_markers(log, wanted[0]) else []
+        end = log.written_end
+        result = await log.reader.read_cold(wanted[0], self.allowance or READ_BYTES, end, at_least_one=True)
+        if _has_wrong_times(log, result):
+            job = partial(with_true_timestamps, b"".join(result.buffers))
+            result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
+        if aborted:
+            empty = partial(emptied, aborted, b"".join(result.buffers))
+            batches = await on_worker(log.context.threads, log.context.readers, empty)
+            result = result._replace(buffers=[batches], size=len(batches))
+        self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
+
+    def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:
+        """The answer to the position, None if `read_cold` is needed first. Raises RivvenError."""
+        if self.diverged is not None:
+            return self.news(), []
+        if self._boundary() is not None:
+            part = self.news()
+            part.restart, self._skip = self._skip, None
+            ready = part.restart is not None and part.restart.offset >= self.replica.local_start_offset
+            return (part, []) if ready else None
+        log, position, wanted = self.replica.log, self.position, self._wanted()
+        cold, self._cold = self._cold, None
+        read = partial(reads.read, self.replica, self.leadership)
+        result = cold[1] if cold and cold[0] == wanted else read(wanted[0], self.allowance or READ_BYTES)
+        if result is None:
+            return None
+        first = result.first_offset if result.size or result.first_offset > wanted[0] else log.written_end
+        part, epochs = self.news(), log.usable().epochs
+        begin = min(wanted[0], first)  # the log start may lie inside a batch
+        if self._restarts and (begin != position.end or misses_tombstones(log, position)):
+            part.restart = Restart(begin, epochs.between(0, begin), log.tombstones_end)
+            return part, []
+        if begin < position.end:  # its end is inside a batch, which only a repair can cause
+            part.diverged = Diverged(position.last_epoch, begin)
+            return part, []
+        far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
+        if first > position.end and (far or not result.size or first >= self.replica.high_watermark):
+            result = self._end_of_gap(min(first, position.end + RELATIVE_OFFSET_MAX))
+        buffers, part.size, end = list(result.buffers), result.size, result.next_offset
+        while part.size < max_bytes and end < log.written_end and not self.allowance:
+            more = read(end, READ_BYTES)
+            if more is None or not more.size or more.first_offset != end:
+                break
+            buffers += more.buffers
+            part.size, end = part.size + more.size, more.next_offset
+        if position.got_damage:
+            self._check(buffers)
+        if end == log.written_end:
+            self.leadership.sent_all(self.node, now)
+        part.epochs = tuple(epochs.between(position.end, end))
+        return part, buffers
+
+    def _end_of_gap(self, end: int) -> ReadResult:
+        """An empty batch, as compaction leaves them. It lets the follower's log end behind a gap."""
+        epoch = self.replica.log.epoch_for_offset(end - 1)
+        batch = seal_batch(BatchHeader(end - 1, 0, epoch, 2, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
+        return ReadResult([batch], len(batch), end - 1, end)
+
+    def _check(self, buffers: list[Buffer]) -> None:
+        """Plain batches are not checked when they are read, so a follower may be the first to see damage."""
+        log, batches, end = self.replica.log, b"".join(buffers), self.position.end
+        try:
+            for at, header in iterate_batches(batches):
+                if header.base_offset < end or not crc_matches(batches, at, header):
+                    raise CorruptBatch("its checksum or its offset is wrong")
+                end = header.last_offset + 1
+        except CorruptBatch as error:
+            log.take_offline(f"{log.path}, the batch at offset {end}: {error}")
+            raise StorageFailed("the log of this partition is offline") from error

@@ -1,0 +1,62 @@
+"""The slow changes of a follower's log: cutting it back, and beginning it anew."""
+
+from __future__ import annotations
+
+import logging
+
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication.messages import Diverged, Restart
+from rivven.cluster.replication.replica import Replica
+from rivven.log.epochs import LeaderEpochs
+from rivven.telemetry import Metrics
+
+_log = logging.getLogger("rivven.replication")
+
+
+async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, metrics: Metrics) -> None:
+    """Remove what the leader does not have. Raises RivvenError."""
+    log, row, committed = replica.log, replica.row, replica.high_watermark
+    assert row is not None
+    log.usable()
+    offset = following.cut_offset(log, diverged)
+    if log.log_start_offset <= offset < committed:
+        # An offset of the leader's history may lie inside a batch of this one, which then goes whole.
+        offset = min(offset, (await replica.read_from(offset, 1)).first_offset)
+    if offset < committed:
+        lost = f"the leader, node {row.leader}, lacks the committed offsets {offset} to {committed - 1}"
+        if not following.may_lose_committed(log, committed, row):
+            replica.dispute(f"{lost}, and there was no unclean election")
+            return
+        _log.error("%s: %d records are lost by an unclean election: %s", replica, committed - offset, lost)
+        metrics.unclean_lost_records.value += committed - offset
+        if offset < log.log_start_offset or log.config.compacted:
+            # Compaction may have removed older values in favour of the records that are lost.
+            await replicas.renew(replica, 0, LeaderEpochs())
+            metrics.replica_renewals.value += 1
+            return
+        replica.high_watermark = offset
+    await log.writer.truncate_to(offset)
+
+
+async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics: Metrics) -> None:
+    """Begin with an empty log where the leader's begins, or behind the remote part. Raises RivvenError."""
+    log, prepare = replica.log, None
+    if (skipped := order.skipped) is not None:
+        from rivven.cluster.tiering.replica_bootstrap import prepared
+        from rivven.log.remote_start import RemoteStart
+
+        prepare = prepared(RemoteStart(skipped.start, skipped.era), order.offset, skipped.producers)
+    if prepare or not log.log_start_offset == log.log_end_offset == order.offset:
+        if log.size_bytes:
+            metrics.replica_renewals.value += 1
+            _log.warning(
+                "%s is copied anew from offset %d: the leader has deleted records or tombstones after"
+                " offset %d, where this replica ends",
+                replica,
+                order.offset,
+                log.log_end_offset,
+            )
+        await replicas.renew(replica, order.offset, LeaderEpochs(order.epochs), prepare)
+    replica.log.tombstones_end = order.tombstones_end
+    await log.context.checkpoints.save(replica.log)

@@ -1,0 +1,222 @@
+"""The rules of a leader: whom it waits for, what is committed, and who should join or leave. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.placement import PartitionId, SyncedChange
+from rivven.cluster.replication.follower_state import LogView
+from rivven.cluster.replication.messages import Diverged, Position
+
+AWAIT_EVERY_SECONDS = 5.0
+"""How often producers may be held up for a follower that is about to catch up."""
+
+
+class FollowerProgress(Struct, gc=False):
+    """What a leader knows of a follower. Without a position in this leader epoch, `end` is -1."""
+
+    node_epoch: int = 0
+    end: int = -1
+    log_start: int = -1
+    target: int = -1
+    """The leader's end at the time `since`. A follower that takes too long to get there is lagging."""
+    since: float = 0.0
+    lagging: bool = False
+    moved: bool = False
+    moved_at: float = -1e9
+    awaited: bool = False
+    await_from: float = 0.0
+
+
+def divergence(log: LogView, position: Position) -> Diverged | None:
+    """None if the follower's log is a beginning of this one."""
+    if position.end == 0:
+        return None
+    epoch, end = log.epoch_end_offset(min(position.last_epoch, log.leader_epoch))
+    return None if epoch == position.last_epoch and position.end <= end else Diverged(epoch, end)
+
+
+def misses_tombstones(log: LogView, position: Position) -> bool:
+    """Whether the follower may have a value whose tombstone it will never get. One that began with an empty
+    log after the last tombstone was dropped has none, and shows that by having the leader's mark."""
+    own, theirs = log.tombstones_end, position.tombstones_end
+    return own != theirs and position.end < max(own, theirs)
+
+
+class Leadership:
+    """One partition in one leader epoch."""
+
+    __slots__ = ("asked", "counted", "epoch_start", "floor", "followers", "partition", "row")
+
+    def __init__(self, partition: PartitionId, row: PartitionRow, min_insync: int, log_end: int) -> None:
+        self.partition = partition
+        self.epoch_start = log_end
+        self.followers: dict[int, FollowerProgress] = {}
+        self.asked: SyncedChange | None = None
+        """It is repeated unchanged until the row is newer, because any copy of it may still take effect."""
+        self.update(row, min_insync)
+
+    def update(self, row: PartitionRow, min_insync: int) -> None:
+        """Take the newest row of this leader epoch."""
+        self.row = row
+        self.floor = row.floor(min_insync)
+        self.followers = {
+            node: self.followers.get(node) or FollowerProgress()
+            for node in row.replicas
+            if node != row.leader
+        }
+        if self.asked is not None and self.asked.partition_epoch < row.partition_epoch:
+            self.asked = None
+        self.counted = self.electable()
+
+    def electable(self) -> tuple[int, ...]:
+        """The nodes that are in the synced set, or may be by now."""
+        joining = () if self.asked is None else tuple(node for node, _ in self.asked.joining)
+        return self.row.synced + joining
+
+    def rivals(self, running: Collection[int]) -> list[int]:
+        """The followers that a clean election could have made the leader. A single copy has none."""
+        return [node for node in self.counted if node in self.followers and node in running]
+
+    def accepts(self, node: int, node_epoch: int, position: Position) -> bool:
+        """Whether a position is meant for this leadership, and is not from an earlier start of its node."""
+        known = self.followers.get(node)
+        return (
+            known is not None
+            and position.leader_epoch == self.row.leader_epoch
+            and node_epoch >= known.node_epoch
+        )
+
+    def must_restart(self, node: int, log: LogView, position: Position) -> bool:
+        """Whether a follower needs what this log no longer has."""
+        if position.end < log.log_start_offset:
+            return True
+        # Only committed tombstones are dropped. A counted follower that ends below one has lost its tail
+        # in a crash of which this row does not know yet.
+        return misses_tombstones(log, position) and (
+            node not in self.counted or position.end < log.tombstones_end
+        )
+
+    def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
+        """Take an accepted position. A follower that must cut or begin anew has nothing that counts."""
+        diverged = divergence(log, position)
+        follower = self.followers[node]
+        end = -1 if diverged or self.must_restart(node, log, position) else position.end
+        follower.moved = follower.moved or end != follower.end
+        follower.node_epoch, follower.end, follower.log_start = node_epoch, end, position.log_start
+        follower.awaited = False
+        if position.stuck and end < log.log_end_offset:  # producers need not wait to find that out
+            follower.lagging = True
+        elif end >= follower.target:
+            follower.lagging = False
+        return diverged
+
+    def sent_all(self, node: int, now: float) -> None:
+        """Hold the high watermark until this follower answers or the next `check`. Under steady load, one
+        outside the synced set would otherwise always be one answer behind it, and never join."""
+        follower = self.followers[node]
+        if node not in self.counted and now >= follower.await_from:
+            follower.awaited, follower.await_from = True, now + AWAIT_EVERY_SECONDS
+
+    def serves(self, reached: Collection[int], *, cut_off: bool) -> bool:
+        """Whether clients should stay. A leader that is `cut_off` from the voters can neither drop a synced
+        follower nor hear of its successor, so it commits nothing unless all of them are `reached`."""
+        return not cut_off or all(node in reached for node in self.counted if node in self.followers)
+
+    def may_commit(self) -> bool:
+        return len(self.row.synced) >= self.floor
+
+    def committed_end(self, log: LogView) -> int:
+        """The high watermark may rise to this offset."""
+        end = log.acknowledgeable_end if self.may_commit() else -1
+        for node, follower in self.followers.items():
+            if follower.end < end and (node in self.counted or follower.awaited):
+                end = follower.end
+        return end
+
+    def check(self, now: float, written_end: int, lag_seconds: float) -> bool:
+        """Find lagging followers. Returns False if only a write or a position can change the result."""
+        again = False
+        for follower in self.followers.values():
+            follower.awaited = False
+            if follower.moved:
+                follower.moved, follower.moved_at = False, now
+            if follower.end >= follower.target:
+                follower.target, follower.since = written_end, now
+            elif now - follower.since >= lag_seconds:
+                follower.lagging = True
+            again = again or (follower.end < written_end and not follower.lagging)
+        return again
+
+    def copied_end(self, since: float, nodes: Mapping[int, Node]) -> int | None:
+        """The lowest end of the followers that are catching up, and have come further since that time."""
+        ends = [
+            follower.end
+            for node, follower in self.followers.items()
+            if node not in self.counted and follower.moved_at >= since and node in nodes and nodes[node].alive
+        ]
+        return min(ends, default=None)
+
+    def has_caught_up(self, follower: FollowerProgress, high_watermark: int) -> bool:
+        """An earlier leader may have committed anything below the start of this epoch."""
+        return follower.end >= max(high_watermark, self.epoch_start)
+
+    def successor(self, nodes: Mapping[int, Node], full: Collection[int]) -> int | None:
+        """Who should take over from a leader with a full disk. None unless enough others can go on."""
+        able = [
+            nodes[node]
+            for node, follower in self.followers.items()
+            if node in self.row.synced and node in nodes and nodes[node].alive
+            if follower.end >= 0 and not follower.lagging and node not in full
+        ]
+        return next((node.node_id for node in able if not node.draining and len(able) >= self.floor), None)
+
+    def rescuer(self, nodes: Mapping[int, Node], silent: Collection[int]) -> int | None:
+        """Who should take over from a leader that the voters hear, but none of its synced followers reaches.
+        If only one is `silent`, nothing says which end of the link is at fault."""
+        others = [node for node in self.row.synced if node in self.followers]
+        able = [node for node in others if node in nodes and nodes[node].alive and not nodes[node].draining]
+        stranded = all(node in silent for node in others) and len(able) >= max(2, self.floor)
+        return able[0] if stranded else None
+
+    def ask(
+        self,
+        high_watermark: int,
+        nodes: Mapping[int, Node],
+        full: Collection[int] = (),
+        silent: Collection[int] = (),
+        has_keys: Callable[[Leadership, int], bool] = lambda _leadership, _node: True,
+    ) -> bool:
+        """Decide on a change of the synced set. Returns whether there is a new one in `asked`.
+
+        A node with a `full` disk does not join, or it would be elected again while the partition is idle.
+        Nor does one that lacks a remote key, because the controller would refuse it.
+        """
+        if self.asked is not None:
+            return False
+        successor = self.successor(nodes, full) if self.row.leader in full else None
+        if successor is None and silent:
+            successor = self.rescuer(nodes, silent)
+        if successor is not None:
+            self.asked = SyncedChange(
+                self.partition, self.row.partition_epoch, (), (self.row.leader,), successor
+            )
+            return True
+        synced, joining, leaving = self.row.synced, [], []
+        for node, follower in self.followers.items():
+            if follower.lagging:
+                if node in synced:
+                    leaving.append(node)
+            elif node not in synced and node not in full and self.has_caught_up(follower, high_watermark):
+                known = nodes.get(node)
+                if known and known.alive and known.epoch == follower.node_epoch and has_keys(self, node):
+                    joining.append((node, follower.node_epoch))
+        if not joining and not (leaving and len(synced) > self.floor):
+            return False
+        self.asked = SyncedChange(self.partition, self.row.partition_epoch, tuple(joining), tuple(leaving))
+        self.counted = self.electable()
+        return True

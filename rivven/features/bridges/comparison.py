@@ -1,0 +1,128 @@
+"""Finds out whether a source still has the records that its mirror ends with (ADR 0029).
+
+Usually the last batch has the same checksum on both sides. If compaction has changed or removed that batch,
+the newest records are compared by their keys: compaction removes a record only for a later one of its key.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from rivven.cluster.metadata.mirrors.bridges import TRUNCATED
+from rivven.core.turns import pausing
+from rivven.features.bridges import batches
+from rivven.features.bridges.batches import CannotMirror, KeyEvent
+from rivven.log.workers import WorkerPool
+from rivven.records.batch import BatchHeader, parse_header
+
+if TYPE_CHECKING:
+    from rivven.cluster.partition import Partition
+
+COMPARED_OFFSETS = 4096
+"""The keys of so many of the mirror's newest offsets are compared."""
+_READ_BYTES = 1 << 20
+
+
+async def batch_at(partition: Partition, offset: int) -> bytes:
+    """The first stored batch that reaches `offset`, or no bytes. Raises RivvenError."""
+    log = partition.log
+    if offset < log.log_start_offset:
+        return b""
+    read = await log.reader.read_cold(offset, 1, log.log_end_offset, at_least_one=True)
+    return b"".join(read.buffers)
+
+
+def other_records(offset: int) -> CannotMirror:
+    return CannotMirror(f"{TRUNCATED}: it has other records at offset {offset}")
+
+
+class KeyComparison:
+    """Compares the offsets from `floor` to below `end`, in as many fetches as that takes.
+
+    `offset` is the one to fetch next. `take` raises CannotMirror, and RivvenError to begin again.
+    """
+
+    def __init__(self, partition: Partition, workers: WorkerPool, floor: int, end: int) -> None:
+        self._partition, self._workers, self._floor, self._end = partition, workers, floor, end
+        self.offset = self._from = self._first = max(floor, end - COMPARED_OFFSETS)
+        self._theirs: list[KeyEvent] = []
+        self._newest: BatchHeader | None = None
+        """The source's last batch below `end` that has records."""
+        self.unmatched: dict[bytes, int] = {}
+        """The keys of records that only one side has, with their offsets. The source needs later ones."""
+
+    async def take(self, records: memoryview) -> bool:
+        """Use the answer for `offset`. Returns whether the logs are now known to agree."""
+        found: list[tuple[memoryview, BatchHeader]] = []
+        try:
+            async for each in pausing(batches.whole_batches(records, self.offset), 256):
+                found.append(each)
+        except CannotMirror:
+            if not found:  # Otherwise the next answer begins with this batch.
+                raise
+        if not found:
+            return False
+        reached = found[-1][1].last_offset + 1
+        if self.offset < self._end:
+            await self._collect([each for each in found if each[1].base_offset < self._end])
+            if reached < self._end:
+                self.offset = reached
+                return False
+            if self._newest is None and self._from > self._floor:
+                self.offset = self._from = max(self._floor, self._end - 4 * (self._end - self._from))
+                self._theirs = []
+                return False
+            await self._compare_newest()
+            await self._compare_keys()
+        later = [batch for batch, header in found if header.base_offset >= self._end]
+        if self.unmatched and later:
+            for key in await self._workers.run("keys_among", later, tuple(self.unmatched)):
+                del self.unmatched[key]
+        self.offset = reached
+        return not self.unmatched
+
+    async def _collect(self, found: list[tuple[memoryview, BatchHeader]]) -> None:
+        if found and found[-1][1].last_offset >= self._end:
+            raise other_records(self._end - 1)
+        if compared := [batch for batch, header in found if header.last_offset >= self._first]:
+            self._theirs += await self._workers.run("key_events", compared, self._first)
+        if newest := next((each for each in reversed(found) if each[1].record_count), None):
+            self._newest = batches.adopt(*newest, 0)
+
+    async def _compare_newest(self) -> None:
+        theirs = self._newest
+        if theirs and (batch := await batch_at(self._partition, max(theirs.base_offset, self._floor))):
+            own = parse_header(batch)
+            overlaps = own.record_count and own.base_offset <= theirs.last_offset
+            if overlaps and not batches.are_same(own, theirs):
+                raise other_records(max(own.base_offset, theirs.base_offset))
+
+    async def _compare_keys(self) -> None:
+        own: list[KeyEvent] = []
+        offset, reader = self._first, self._partition.log.reader
+        while (read := await reader.read_cold(offset, _READ_BYTES, self._end, at_least_one=True)).size:
+            own += await self._workers.run("key_events", [b"".join(read.buffers)], self._first)
+            offset = read.next_offset
+        own_keys, their_keys = ({at: key for at, _, key, _ in side} for side in (own, self._theirs))
+        if differing := [at for at, key in their_keys.items() if own_keys.get(at, key) != key]:
+            raise other_records(min(differing))
+        # The mirror may have copied from a replica that had compacted more than this one.
+        self.unmatched = _live_keys(self._theirs, set(own_keys.values()))
+        self.unmatched |= _live_keys(own, set(their_keys.values()))
+
+
+def _live_keys(events: list[KeyEvent], without: set[bytes | None]) -> dict[bytes, int]:
+    """The keys whose last committed record has a value, with its offset. Compaction keeps those records."""
+    held: dict[int, list[KeyEvent]] = {}
+    committed: list[KeyEvent] = []
+    for event in events:
+        _, producer_id, key, commits = event
+        if key is None:
+            ended = held.pop(producer_id, [])
+            committed += ended if commits else []
+        elif producer_id >= 0:
+            held.setdefault(producer_id, []).append(event)
+        else:
+            committed.append(event)
+    last = {key: (offset, has_value) for offset, _, key, has_value in sorted(committed)}
+    return {key: at for key, (at, has_value) in last.items() if key and has_value and key not in without}

@@ -1,0 +1,403 @@
+"""Follows the source of one bridge, and takes it through a promotion. Only the controller runs this.
+
+A follower serves one value of the `Bridge`. Any change of that ends it, and another begins with the new one.
+It keeps nothing that the next controller would miss.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from rivven.audit.events import FAILURE, SUCCESS
+from rivven.clock import Clock
+from rivven.cluster.metadata.commands import CreateTopic
+from rivven.cluster.metadata.mirrors.bridges import (
+    TRUNCATED,
+    WHOLE_TOPIC,
+    AdoptSourceId,
+    Bridge,
+    BridgeState,
+    ForMirror,
+    Mirror,
+    MoveBridge,
+    StopMirror,
+)
+from rivven.cluster.metadata.service import MetadataService
+from rivven.errors import DiskFull, ErrorCode, RivvenError
+from rivven.features.bridges.copy_audit import CopyAudit
+from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
+from rivven.features.bridges.plan import NAME_TAKEN, mirrored_topics, plan_topics
+from rivven.features.bridges.policy_sync import UnwelcomeSource
+from rivven.features.bridges.promotion import (
+    LEFT_BEHIND,
+    Position,
+    all_closed,
+    grouped,
+    note_of,
+    promotion_step,
+    some_of,
+)
+from rivven.features.bridges.rule_check import RULE_WAIT
+from rivven.features.bridges.source import SourceCluster
+from rivven.features.bridges.source_metadata import SourceGroups, Survey
+from rivven.protocol.messages.transactions import ListTransactionsRequest
+from rivven.telemetry.bridge_metrics import BridgeMetrics
+from rivven.text import visible
+
+_log = logging.getLogger("rivven.bridges")
+
+ROUND_SECONDS: Final = 5.0
+"""Topics, settings and group offsets follow the source this often."""
+
+_FIRST_RECORDS_SECONDS: Final = 1.0
+_STEP_SECONDS: Final = 0.5
+_PATIENCE_SECONDS: Final = 5.0
+"""How long a promotion waits for a source that fails."""
+
+_PASSING: Final = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.BROKER_NOT_AVAILABLE)
+
+
+@dataclass(frozen=True)
+class BridgeParts:
+    """What the followers and the routes work with. The calls raise RivvenError."""
+
+    metadata: MetadataService
+    clock: Clock
+    entropy: Callable[[int], bytes]
+    nodes: BridgeNodes
+    metrics: BridgeMetrics
+    audit: CopyAudit
+    source_of: Callable[[Bridge], Awaitable[SourceCluster]]
+    agree: Callable[[SourceCluster, Bridge, Mapping[str, str]], Awaitable[Mapping[str, str]]]
+    """Checks consent and regions, and copies the rules and schemas of mirrors. Gives those that wait."""
+
+
+@dataclass
+class _Round:
+    """One look at the source, and at the leaders here."""
+
+    partitions: list[Position]
+    ends: dict[Position, int]
+    copied: dict[Position, int]
+    groups: SourceGroups = field(default_factory=SourceGroups)
+    all_topics: set[str] = field(default_factory=set)
+
+
+class BridgeFollower:
+    def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
+        """`told` has the problems that the log knows of. It outlives the follower."""
+        self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
+        before = parts.nodes.findings.get(bridge.name, BridgeFindings())
+        self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
+        self._source: SourceCluster | None = None
+        self._missing: set[str] = set()
+        self._held_up: dict[str, str] = {}
+        """The partitions that their leaders cannot copy for the time being, with the reasons."""
+        self._compared: set[Position] = set()
+
+    async def run(self) -> None:
+        try:
+            await {"promoting": self._promote, "closing": self._close}.get(self.bridge.state, self._follow)()
+        finally:
+            if self._source is not None:
+                self._source.close()
+
+    # -- following -------------------------------------------------------------------------------------------
+
+    async def _follow(self) -> None:
+        while True:
+            due, mirrors = self._parts.clock.monotonic() + ROUND_SECONDS, len(self._metadata.image.mirrors)
+            await self._round()
+            # The offsets in new mirrors had to wait for their first records.
+            left = 0 if len(self._metadata.image.mirrors) > mirrors else due - self._parts.clock.monotonic()
+            await asyncio.sleep(max(_FIRST_RECORDS_SECONDS, left))
+
+    async def _round(self) -> _Round | None:
+        """A paused bridge only measures its lag. None says that the source has failed."""
+        bridge, found, seen = self.bridge, self._found, None
+        try:
+            source = self._source = self._source or await self._parts.source_of(bridge)
+            survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
+            if bridge.fetches:
+                found.topics = await self._follow_topics(source, survey)
+            image = self._metadata.image
+            topics = {
+                name: topic
+                for name, topic in mirrored_topics(bridge, image).items()
+                if name in survey.topics
+                and image.mirrors[topic.topic_id].copies(survey.topics[name].topic_id)
+                if WHOLE_TOPIC not in image.mirrors[topic.topic_id].stopped
+            }
+            groups = SourceGroups() if bridge.state == "paused" else await survey.groups(topics)
+            mirrors = self._mirrors()
+            live = [
+                at
+                for at in survey.positions(topics)
+                if at[0] in mirrors and not mirrors[at[0]].has_ended(at[1])
+            ]
+            ends = await survey.ends(topics)
+            ends = {at: ends[at] for at in live if at in ends}
+            seen = _Round(live, ends, await self._copied(), groups, survey.all_topics)
+            await self._store_offsets(seen, renew=bridge.forced)
+            silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
+            found.problem = groups.failure or (
+                f"no leader at the source for {some_of(silent)}" if silent else ""
+            )
+        except RivvenError as error:
+            found.problem = error.message
+            if isinstance(error, UnwelcomeSource):
+                with suppress(RivvenError):  # The next round tries again.
+                    pause = MoveBridge(bridge.name, bridge.bridge_id, "paused", bridge.step, error.message)
+                    await self._metadata.submit(pause)
+        self._publish(seen)
+        return None if found.problem else seen
+
+    async def _follow_topics(self, source: SourceCluster, survey: Survey) -> dict[str, str]:
+        bridge, metadata = self.bridge, self._metadata
+        await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
+        await survey.read_settings()
+        for name, mirror in self._mirrors().items():
+            if not mirror.source_id.int and (theirs := survey.topics.get(name)) and theirs.topic_id.int:
+                with suppress(RivvenError):  # Without the id, a topic made anew counts as truncated.
+                    await metadata.submit(AdoptSourceId(mirror.topic_id, theirs.topic_id))
+        plan = plan_topics(
+            bridge, survey.topics, metadata.image, metadata.topic_defaults, metadata.new_topic_id
+        )
+        due = [*plan.commands, *(each for each in plan.missing.items() if each[0] in self._missing)]
+        self._missing = set(plan.missing)
+        new = {
+            name
+            for name, each in due
+            if isinstance(each, ForMirror) and isinstance(each.command, CreateTopic)
+        }
+        starts = await survey.starts(new) if new else {}
+        commands: list[tuple[str, ForMirror | StopMirror]] = []
+        for name, command in due:
+            if isinstance(command, ForMirror) and name in new:
+                own = [starts.get(position, -1) for position in survey.positions([name])]
+                if -1 in own or metadata.disk_is_full():
+                    plan.problems[name] = (
+                        "a partition has no leader at the source" if -1 in own else DiskFull().message
+                    )
+                    continue
+                command = replace(command, starts=tuple(own))
+            commands.append((name, command))
+        for (name, _), reply in zip(
+            commands, await metadata.submit_all([each for _, each in commands]), strict=True
+        ):
+            if isinstance(reply, RivvenError) and reply.code not in _PASSING:
+                plan.problems[name] = f"it cannot follow here: {reply.message}"
+            elif isinstance(reply, BaseException):
+                raise reply
+        stored = {name: topic.name for name, topic in mirrored_topics(bridge, metadata.image).items()}
+        waiting = await self._parts.agree(
+            source, bridge, {name: stored[name] for name in stored.keys() & survey.topics.keys()}
+        )
+        return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
+
+    async def _copied(self) -> dict[Position, int]:
+        reports, _ = await self._parts.nodes.gather(self.bridge)
+        every = ((f"{name}-{index}", report.problem) for (name, index), (_, report) in reports.items())
+        self._held_up = {name: problem for name, problem in every if problem}
+        self._compared = {position for position, (_, report) in reports.items() if report.compared}
+        return {position: report.end for position, (_, report) in reports.items()}
+
+    async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
+        """A truncated source gives its offsets to other records, so its groups would skip those here."""
+        offsets, stopped, ends = seen.groups.offsets, self._stopped() | self._stopped(ended=True), {}
+        for (name, index), end in seen.copied.items():
+            stop = stopped.get(f"{name}-{index}", "")
+            unsure = self.bridge.fetches and not stop and (name, index) not in self._compared
+            if not unsure and not stop.startswith(TRUNCATED):
+                ends[name, index] = end
+        self._found.groups = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
+        self._found.copied_groups = len(offsets) - len(self._found.groups)
+
+    def _mirrors(self) -> dict[str, Mirror]:
+        image = self._metadata.image
+        return {
+            name: image.mirrors[own.topic_id] for name, own in mirrored_topics(self.bridge, image).items()
+        }
+
+    def _stopped(self, *, ended: bool = False) -> dict[str, str]:
+        """The reasons of the stops that the operator has accepted as final, or of the others."""
+        return {
+            name if index == WHOLE_TOPIC else f"{name}-{index}": reason
+            for name, mirror in self._mirrors().items()
+            for index, reason in mirror.stopped.items()
+            if mirror.has_ended(index) == ended
+        }
+
+    def _refused_groups(self) -> dict[str, str]:
+        groups = self._found.groups.items()
+        return {f"group {name}": text for name, text in groups if text not in (HAS_MEMBERS, NO_COORDINATOR)}
+
+    def _publish(self, seen: _Round | None) -> None:
+        """Set the metrics, and give each new problem one line in the log and one in the audit trail."""
+        bridge, found, image = self.bridge, self._found, self._metadata.image
+        stopped = sum(
+            bool(mirror.stop_of(index)) and not mirror.has_ended(index)
+            for topic in mirrored_topics(bridge, image).values()
+            if (mirror := image.mirrors[topic.topic_id]).stopped
+            for index in range(topic.partitions)
+        )
+        held_up = {} if seen is None else self._held_up  # A source that fails is one problem, not many.
+        skipped = {**found.topics, **self._refused_groups()}
+        lag = (
+            None
+            if seen is None
+            else sum(max(0, end - seen.copied.get(at, end)) for at, end in seen.ends.items())
+        )
+        self._parts.metrics.show(
+            bridge.name,
+            bridge.state == "paused",
+            not found.problem,
+            lag,
+            stopped + len(held_up),
+            len(skipped),
+        )
+        lasting = skipped | self._stopped()
+        lines = {f"{name}: {text}" for name, text in lasting.items()} | ({found.problem} - {""})
+        lines |= grouped({name: text for name, text in held_up.items() if name not in lasting})
+        for line in sorted(lines - self._told):
+            _log.error("bridge %s: %s", bridge.name, visible(line))
+            self._parts.audit.changed(bridge, "problem", FAILURE, line)
+        self._told.clear()
+        self._told.update(lines)
+
+    # -- promoting -------------------------------------------------------------------------------------------
+
+    async def _promote(self) -> None:
+        clock, found = self._parts.clock, self._found
+        first: dict[Position, int] | None = None
+        first_at = answered_at = clock.monotonic()
+        while True:
+            asked_at = clock.monotonic()
+            if (seen := await self._round()) is None:
+                if clock.monotonic() - answered_at > _PATIENCE_SECONDS:
+                    await self._move("following", f"{found.problem}; --force does not need the source")
+            else:
+                answered_at = clock.monotonic()
+                if first is None:
+                    first, first_at = seen.ends, answered_at
+                obstacles = {name: text for name, text in found.topics.items() if text != NAME_TAKEN}
+                obstacles |= {at: text for at, text in self._held_up.items() if text.startswith(RULE_WAIT)}
+                obstacles |= self._stopped() | self._refused_groups()
+                # Equal ends prove nothing where the source was truncated and has grown again.
+                copied = {each: end for each, end in seen.copied.items() if each in self._compared}
+                copied |= self._within_gaps(seen, copied)
+                step = promotion_step(first, seen.ends, asked_at - first_at, copied, obstacles)
+                found.waiting = "; ".join([step.reason, *sorted(set(self._held_up.values()))[:1]])
+                if step.action == "refuse":
+                    await self._move("following", step.reason)
+                elif step.action == "close":
+                    await self._store_offsets(seen, renew=True)
+                    if set(found.groups.values()) <= {HAS_MEMBERS}:
+                        await self._move("closing", self._warnings(seen))
+                    found.waiting = "waiting for the coordinators of groups here"
+            await asyncio.sleep(_STEP_SECONDS)
+
+    def _within_gaps(self, seen: _Round, copied: Mapping[Position, int]) -> dict[Position, int]:
+        """The ends of a truncated source that has nothing beyond the gap which the operator has accepted."""
+        mirrors = self._mirrors()
+        return {
+            (name, index): end
+            for (name, index), end in seen.ends.items()
+            if name in mirrors and (name, index) in copied
+            for gap in mirrors[name].gaps.get(index, ())[-1:]
+            if gap.cause == "truncated" and max(end, copied[name, index]) <= gap.end
+        }
+
+    def _warnings(self, seen: _Round) -> str:
+        taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
+        members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
+        kinds = {
+            "groups with members at the source, whose further commits are not copied": seen.groups.active,
+            "groups with members here, which keep their own offsets": members,
+            "topics that were here before, and were not copied": taken,
+        }
+        left = {
+            f"{LEFT_BEHIND}, topics": seen.all_topics - self._mirrors().keys() - taken,
+            f"{LEFT_BEHIND}, groups": seen.groups.left | self._found.groups.keys() - {*members},
+        }
+        none = "no offsets were copied: no group that matches and that the login sees has any"
+        return "; ".join(filter(None, (note_of(kinds), "" if seen.groups.offsets else none, note_of(left))))
+
+    async def _close(self) -> None:
+        bridge, note = self.bridge, self.bridge.note
+        if bridge.forced and not bridge.deleted:
+            note = "the source did not answer, so groups have the offsets that were copied before"
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_PATIENCE_SECONDS):
+                    note = note if (seen := await self._round()) is None else self._warnings(seen)
+        while True:
+            reports, _ = await self._parts.nodes.gather(bridge)
+            topics = mirrored_topics(bridge, self._metadata.image).items()
+            partitions = ((name, index) for name, topic in topics for index in range(topic.partitions))
+            step = all_closed(partitions, {each for each, (_, report) in reports.items() if report.closed})
+            self._found.waiting = step.reason
+            if step.action == "close":
+                losses = await self._losses({f"{n}-{i}": report for (n, i), (_, report) in reports.items()})
+                await self._move("promoted", "; ".join(filter(None, (losses, note))))
+            await asyncio.sleep(_STEP_SECONDS / 5)
+
+    async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:
+        """Names all that the source may have and the closed mirrors lack."""
+        places: dict[int, list[str]] = {}
+        for place, report in reports.items():
+            for producer_id in report.aborted:
+                places.setdefault(producer_id, []).append(place)
+        ids = await self._transactional_ids([*places]) if places and not self.bridge.deleted else {}
+        stopped = self._stopped() | self._stopped(ended=True)
+        stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
+        return note_of(
+            {
+                "open transactions that were aborted here, even if the source commits them": [
+                    f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})" for key, own in places.items()
+                ],
+                "accepted gaps": [
+                    f"{name}-{index} ({gap.text})"
+                    for name, mirror in self._mirrors().items()
+                    for index, gaps in mirror.gaps.items()
+                    for gap in gaps
+                ],
+                "not copied to the end": [f"{at} lacks records ({text})" for at, text in stopped.items()],
+            }
+        )
+
+    async def _transactional_ids(self, producer_ids: list[int]) -> dict[int, str]:
+        """Those that the source tells in time. It needs Kafka 3.0, and the login Describe on them."""
+        found: dict[int, str] = {}
+        with suppress(RivvenError, TimeoutError):
+            async with asyncio.timeout(_PATIENCE_SECONDS / 2):
+                source = self._source = self._source or await self._parts.source_of(self.bridge)
+                for node in (await source.metadata([])).brokers:
+                    request = ListTransactionsRequest(producer_id_filters=producer_ids)
+                    for each in (await source.send(request, node.node_id)).transaction_states:
+                        found[each.producer_id] = (
+                            f"{each.transactional_id[:256]} of producer {each.producer_id}"
+                        )
+        return found
+
+    async def _move(self, state: BridgeState, note: str) -> None:
+        """Its success ends this follower, so what has to follow it is shielded. A failure is tried again."""
+        bridge = self.bridge
+
+        async def move() -> None:
+            with suppress(RivvenError):
+                await self._metadata.submit(
+                    MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note)
+                )
+                action = {"following": "promote", "closing": "close"}.get(state, "promoted")
+                text = note.partition(LEFT_BEHIND)[0].removesuffix("; ") if bridge.realm else note
+                self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, text)
+
+        await asyncio.shield(move())

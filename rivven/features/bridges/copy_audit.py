@@ -1,0 +1,87 @@
+"""What the target of a bridge puts into its audit trail: changes, and each minute the bytes and offsets."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+from uuid import UUID
+
+from rivven.audit.events import RESIDENCY, SUCCESS, AuditEvent, Fact
+from rivven.audit.trail import AuditTrail
+from rivven.cluster.metadata.mirrors.bridges import Bridge
+from rivven.protocol.namespaces import local
+from rivven.telemetry.bridge_metrics import BridgeMetrics
+from rivven.text import visible
+
+_log = logging.getLogger("rivven.bridges")
+
+AUDIT_SECONDS: Final = 60.0
+
+
+class CopyAudit:
+    """Each node audits the partitions that it has copied."""
+
+    def __init__(self, trail: AuditTrail, metrics: BridgeMetrics) -> None:
+        self._trail, self._metrics = trail, metrics
+        self._copied: dict[tuple[UUID, str, int], tuple[Bridge, int, int, int]] = {}
+
+    def copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
+        """The offsets from `first` to below `end` were appended to a mirror."""
+        key = bridge.bridge_id, topic, index
+        _, earlier, _, before = self._copied.get(key, (bridge, first, end, 0))
+        self._copied[key] = bridge, min(first, earlier), end, before + size
+        self._metrics.copied(bridge.name, size)
+
+    def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
+        """All actions but `problem` are gaps or steps of a promotion, which the operator has asked for."""
+        facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
+        self._write(bridge, "bridge_change", action, facts, result, reason)
+
+    def passed_gap(self, bridge: Bridge, text: str) -> None:
+        self.changed(bridge, "gap", SUCCESS, text)
+
+    def lifted(self, bridge: Bridge, reason: str) -> None:
+        """The source has lifted a mask that a mirror had inherited."""
+        _log.warning("bridge %s: %s", bridge.name, visible(reason))
+        self._write(bridge, "bridge_change", "lift", {}, SUCCESS, reason)
+
+    def flush(self) -> None:
+        copied, self._copied = self._copied, {}
+        for (_, topic, index), (bridge, first, end, size) in copied.items():
+            offsets = {"first_offset": first, "last_offset": end - 1, "bytes": size}
+            self._write(
+                bridge, RESIDENCY, "bridge-copy", {"topic": local(topic), "partition": index, **offsets}
+            )
+
+    async def run(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(AUDIT_SECONDS)
+                self.flush()
+        finally:
+            self.flush()
+
+    def _write(
+        self,
+        bridge: Bridge,
+        kind: str,
+        action: str,
+        facts: dict[str, Fact],
+        result: str = SUCCESS,
+        reason: str = "",
+    ) -> None:
+        tenant, _, namespace = bridge.realm.partition("/")
+        details = {"source_cluster": bridge.source_cluster, "source_region": bridge.source_region, **facts}
+        self._trail.event(
+            AuditEvent(
+                kind,
+                action,
+                f"bridge:{bridge.name}",
+                result,
+                reason=reason,
+                tenant=tenant,
+                namespace=namespace,
+                details=details,
+            )
+        )

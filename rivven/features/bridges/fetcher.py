@@ -1,0 +1,337 @@
+"""Fetches the partitions of one bridge that this node leads, with one connection for each source node.
+
+While an answer goes to the disk and to the followers, the next one is already asked for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from uuid import UUID
+
+from rivven.cluster.metadata.mirrors.bridges import Bridge
+from rivven.core.tasks import Tasks
+from rivven.core.turns import Scheduler, pausing
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.batches import CannotMirror
+from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
+from rivven.features.bridges.partition_mirror import CopyContext, CopyPosition, PartitionCopy
+from rivven.features.bridges.policy_sync import stamps
+from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
+from rivven.protocol.messages import FetchRequest, FetchResponse, MetadataResponse
+from rivven.protocol.schema import NULL_UUID
+from rivven.text import visible
+
+FETCH_BYTES = 8 << 20
+PARTITION_BYTES = 1 << 20
+"""What a fetch asks of each partition at least. Few partitions share `FETCH_BYTES`."""
+BRIDGE_ANSWERS_BYTES_MAX = 128 << 20
+"""The answers of one bridge that a node holds. Kafka takes no batch above 100 MiB unless it is told to."""
+WAIT_MS = 500
+THROTTLE_SECONDS_MAX = 30.0
+IDLE_SECONDS = 0.05
+"""The least time between two fetches that bring nothing."""
+SECONDS_PER_PARTITION = 0.0002
+"""Each fetch names all partitions. This spaces small answers, so that a trickle leaves the loop free."""
+COMMIT_SECONDS = 1.0
+"""A partition whose followers take longer is left out of the fetches, and holds up no other."""
+LAST_VERSION_BY_NAME = 12
+
+_Asked = dict[tuple[str | UUID, int], tuple[PartitionCopy, CopyPosition]]
+
+
+class _Lease:
+    """The memory of one answer, out of what its bridge may hold."""
+
+    def __init__(self, fetching: BridgeFetching) -> None:
+        self._fetching = fetching
+        self.size = 0
+
+    async def take(self, size: int) -> None:
+        if size > BRIDGE_ANSWERS_BYTES_MAX:
+            raise SourceFailed("protocol", f"the source announces an answer of {size} bytes")
+        while self._fetching.held_bytes + size > BRIDGE_ANSWERS_BYTES_MAX:
+            self._fetching.released.clear()
+            await self._fetching.released.wait()
+        self._fetching.held_bytes += size
+        self.size = size
+
+    def end(self) -> None:
+        self._fetching.held_bytes -= self.size
+        self._fetching.released.set()
+        self.size = 0
+
+
+class BridgeFetching:
+    """Belongs to the event loop. `stop` gets a partition that must not be copied any further."""
+
+    def __init__(
+        self,
+        context: CopyContext,
+        bridge: Bridge,
+        source_of: Callable[[Bridge], Awaitable[SourceCluster]],
+        tasks: Tasks,
+        stop: Callable[[PartitionCopy, CannotMirror], None],
+    ) -> None:
+        self.bridge = bridge
+        self.held_bytes, self.released = 0, asyncio.Event()
+        self._context = context
+        self._source_of = source_of
+        self._tasks = tasks
+        self._stop = stop
+        self._source: SourceCluster | None = None
+        self._closed = False
+        self._known: set[PartitionCopy] = set()
+        self._unplaced: dict[PartitionCopy, None] = {}
+        """The source has to be asked who leads these."""
+        self._led: dict[int, dict[PartitionCopy, int]] = {}
+        """By source node, its partitions with their leader epochs. Those served longest ago come first."""
+        self._placing = False
+
+    def add(self, copy: PartitionCopy) -> None:
+        """Fetch a partition for as long as it is wanted."""
+        if copy not in self._known:
+            self._known.add(copy)
+            self._place_again(copy)
+
+    def close(self) -> None:
+        """Its tasks end by themselves, so that none is cancelled in the middle of an append."""
+        self._closed = True
+        if self._source is not None:
+            self._source.close()
+
+    def _keeps(
+        self, copy: PartitionCopy, among: dict[PartitionCopy, None] | dict[PartitionCopy, int]
+    ) -> bool:
+        if self._closed or not copy.wanted:
+            del among[copy]
+            self._known.discard(copy)
+            copy.doubt()
+        return copy in among
+
+    # -- finding leaders -------------------------------------------------------------------------------------
+
+    def _place_again(self, copy: PartitionCopy) -> None:
+        copy.doubt()
+        self._unplaced[copy] = None
+        if not self._placing:
+            self._placing = True
+            self._tasks.spawn(self._find_leaders(), f"find the leaders of bridge {self.bridge.name}")
+
+    async def _find_leaders(self) -> None:
+        unplaced = self._unplaced
+        try:
+            while unplaced:
+                now = self._context.clock.monotonic()
+                due = [c async for c in pausing(list(unplaced), 1024) if self._keeps(c, unplaced)]
+                if due := [copy for copy in due if copy.retry_at <= now]:
+                    try:
+                        self._source = self._source or await self._source_of(self.bridge)
+                        await self._place(due, await self._source.metadata({c.place[0]: None for c in due}))
+                    except (RivvenError, ValueError) as error:
+                        for copy in due:
+                            copy.failed(str(error))
+                if unplaced:
+                    await asyncio.sleep(IDLE_SECONDS * 2)
+        finally:
+            self._placing = False
+            if self._closed:
+                self.close()
+
+    async def _place(self, copies: list[PartitionCopy], described: MetadataResponse) -> None:
+        if self.bridge.source_cluster not in ("", described.cluster_id):
+            found = visible((described.cluster_id or "")[:64])
+            raise SourceFailed("protocol", f"the source's address leads to another cluster, {found}")
+        topics = {topic.name: topic async for topic in pausing(described.topics, 1024)}
+        rows = {
+            (name, row.partition_index): row
+            async for name in pausing(topics.keys() & {copy.place[0] for copy in copies})
+            async for row in pausing(topics[name].partitions, 1024)
+        }
+        async for copy in pausing(copies, 1024):
+            topic, row, mirror = topics.get(copy.place[0]), rows.get(copy.place), copy.mirror
+            if topic is None or topic.error_code or mirror is None:
+                code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else topic.error_code
+                copy.failed(f"the source answers {error_name(code)} for the topic")
+            elif not mirror.copies(topic.topic_id):
+                self._stop(copy, CannotMirror("the source's topic was deleted and made anew"))
+            elif row is None or row.leader_id < 0:
+                copy.failed("the partition has no leader at the source")
+            else:
+                del self._unplaced[copy]
+                if row.leader_id not in self._led:
+                    self._led[row.leader_id] = {}
+                    self._tasks.spawn(self._follow(row.leader_id), f"fetch for bridge {self.bridge.name}")
+                self._led[row.leader_id][copy] = row.leader_epoch
+
+    # -- fetching from one node ------------------------------------------------------------------------------
+
+    async def _follow(self, node: int) -> None:
+        assert self._source is not None
+        Scheduler().begin()
+        led, connection, why = self._led[node], None, "copying has failed; the log says why"
+        try:
+            connection = await self._source.connect(node)
+            await self._fetch_all(node, connection)
+            why = ""
+        except SourceFailed as error:
+            why = error.message
+        finally:
+            if connection is not None:
+                connection.close()
+            del self._led[node]
+            for copy in led:
+                if why:
+                    copy.failed(why)
+                if not self._closed:
+                    self._place_again(copy)
+
+    async def _fetch_all(self, node: int, connection: SourceConnection) -> None:
+        """Ends when the node leads nothing any more, or when the login has to be renewed."""
+        assert self._source is not None
+        led, clock = self._led[node], self._context.clock
+        settling: asyncio.Task[None] | None = None
+        while led and self._source.usable(connection):
+            began, lease, moved = clock.monotonic(), _Lease(self), []
+            request, asked, newest = await self._request(led, connection)
+            pause_s = 0.0 if asked else WAIT_MS / 1000
+            try:
+                if asked:
+                    answer: FetchResponse = await connection.send(request, newest, lease.take)
+                    if settling is not None:
+                        await settling
+                    moved = await self._take(node, asked, answer)
+                    pause_s = min(answer.throttle_time_ms / 1000, THROTTLE_SECONDS_MAX)
+                    del answer
+                least_s = 0 if lease.size >= PARTITION_BYTES else len(asked) * SECONDS_PER_PARTITION
+                if moved:
+                    settling = self._tasks.spawn(_settle(moved, lease), "store what a bridge has fetched")
+            finally:
+                if not moved:
+                    lease.end()
+            next_at = began + max(least_s, 0 if moved else IDLE_SECONDS)
+            if (rest_s := max(pause_s, next_at - clock.monotonic())) > 0:
+                await asyncio.sleep(rest_s)
+
+    async def _request(
+        self, led: dict[PartitionCopy, int], connection: SourceConnection
+    ) -> tuple[FetchRequest, _Asked, int | None]:
+        now = self._context.clock.monotonic()
+        ready = [
+            (copy, copy.mirror, copy.position())
+            async for copy in pausing(list(led), 256)
+            if self._keeps(copy, led) and copy.ready(now)
+        ]
+        by_id = connection.version_of(FetchRequest) > LAST_VERSION_BY_NAME
+        by_id = by_id and all(mirror and mirror.source_id != NULL_UUID for _, mirror, _ in ready)
+        share = max(PARTITION_BYTES, FETCH_BYTES // max(len(ready), 1))
+        topics: list[FetchRequest.FetchTopic] = []
+        asked: _Asked = {}
+        for copy, mirror, position in ready:
+            (name, index), source_id = copy.place, mirror.source_id if mirror else NULL_UUID
+            if not topics or topics[-1].topic != name:  # A topic may come again, which keeps the order.
+                topics.append(FetchRequest.FetchTopic(topic=name, topic_id=source_id))
+            topics[-1].partitions.append(
+                FetchRequest.FetchPartition(
+                    partition=index,
+                    current_leader_epoch=led[copy],
+                    fetch_offset=position.offset,
+                    last_fetched_epoch=position.last_epoch,
+                    partition_max_bytes=share,
+                )
+            )
+            asked[source_id if by_id else name, index] = copy, position
+        rack = stamps(self._context.metadata.image, {copy.partition.topic_name for copy, _, _ in ready})
+        request = FetchRequest(
+            max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=FETCH_BYTES, topics=topics, rack_id=rack
+        )
+        return request, asked, None if by_id else LAST_VERSION_BY_NAME
+
+    async def _take(self, node: int, asked: _Asked, answer: FetchResponse) -> list[PartitionCopy]:
+        """Returns the copies that have come further."""
+        if answer.error_code:
+            raise SourceFailed("protocol", f"the source answers {error_name(answer.error_code)}")
+        led, moved, astray = self._led[node], [], []
+        entries = (
+            (asked.pop((topic.topic or topic.topic_id, entry.partition_index), None), entry)
+            async for topic in pausing(answer.responses, 1024)
+            for entry in topic.partitions
+        )
+        count = 0
+        async for found, entry in entries:
+            if (count := count + 1) % 64 == 0:
+                await asyncio.sleep(0)
+            if found is None or self._closed:
+                continue
+            copy, position = found
+            if entry.error_code:
+                copy.failed(f"the source answers {error_name(entry.error_code)}")
+            elif await self._store(copy, position, entry):
+                moved.append(copy)
+                led[copy] = led.pop(copy)
+            if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE or (
+                not entry.error_code and entry.high_watermark < position.offset + position.compares
+            ):
+                astray.append(copy)
+            elif entry.error_code:
+                del led[copy]
+                self._place_again(copy)
+        if astray:
+            await self._ask_for_bounds(node, astray)
+        return moved
+
+    async def _store(
+        self, copy: PartitionCopy, position: CopyPosition, entry: FetchResponse.PartitionData
+    ) -> bool:
+        try:
+            return await copy.take(position, entry)
+        except CannotMirror as error:
+            self._stop(copy, error)
+        except RivvenError as error:
+            copy.failed(f"it cannot be stored here: {error.message}")
+        return False
+
+    async def _ask_for_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
+        """A new leader's end may be too low in a fetch, but never in these answers (KIP-207)."""
+        assert self._source is not None
+        led = self._led[node]
+        epochs, positions = {copy.place: led[copy] for copy in copies}, [copy.position() for copy in copies]
+        earliest = await self._source.offsets_at(node, epochs, EARLIEST)
+        latest = await self._source.offsets_at(node, epochs, LATEST)
+        described = await self._source.metadata({name: None for name, _ in epochs})
+        deleted = [
+            c.place
+            for c, at in zip(copies, positions, strict=True)
+            if earliest.get(c.place, 0) > at.offset + at.compares
+        ]
+        processed = await self._source.streams_offsets(deleted)
+        ids = {topic.name: topic.topic_id for topic in described.topics if not topic.error_code}
+        for copy, position in zip(copies, positions, strict=True):
+            mirror, place = copy.mirror, copy.place
+            if mirror is None or place[0] not in ids or not mirror.copies(ids[place[0]]):
+                del led[copy]  # The bounds are those of another topic.
+                self._place_again(copy)
+            elif place in earliest and place in latest:
+                try:
+                    copy.judge(position, earliest[place], latest[place], processed.get(place, -1))
+                except CannotMirror as error:
+                    self._stop(copy, error)
+
+
+async def _settle(copies: list[PartitionCopy], lease: _Lease) -> None:
+    """Wait until the disk has what was appended, and for a while until the followers have it too."""
+
+    async def flush(copy: PartitionCopy) -> None:
+        with suppress(RivvenError):  # The copy finds its log shorter, or offline.
+            await copy.partition.log.writer.flush()
+
+    try:
+        await asyncio.gather(*map(flush, copies))
+    finally:
+        lease.end()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(COMMIT_SECONDS):
+            for copy in copies:
+                with suppress(RivvenError):
+                    await copy.partition.wait_committed(copy.partition.log_end_offset - 1)

@@ -1,0 +1,188 @@
+"""Keeps the mirrors that this node leads doing what the metadata says: copying, resting or closing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.mirrors.bridges import GAPS_LEVEL, Bridge, Bridges, MirrorCheckpoint, StopMirror
+from rivven.cluster.metadata.nodes import Nodes
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.features.bridges.batches import CannotMirror
+from rivven.features.bridges.fetcher import BridgeFetching
+from rivven.features.bridges.partition_mirror import CopyContext, PartitionCopy
+from rivven.features.bridges.rule_check import RuleCheck
+from rivven.features.bridges.source import SourceCluster
+from rivven.log.workers import WorkerPool
+
+REVIEW_SECONDS = 0.25
+"""New partitions, leaders and log starts are noticed within this time, for each thousand partitions."""
+CHECKPOINTS_AT_ONCE = 8
+"""The checkpoints that one review adds to the metadata. Those that have waited longest come first."""
+
+
+class MirrorReport(Struct, frozen=True):
+    """A mirror's partition as its leader sees it. `source_end` is -1 until the source has answered."""
+
+    topic_id: UUID
+    index: int
+    end: int
+    source_end: int
+    copied_bytes: int
+    problem: str
+    closed: bool
+    compared: bool
+    """Whether the source is known to have the records that the mirror ends with."""
+    aborted: list[int] = []
+    """The producers, by their ids at the source, whose transactions a promotion has aborted."""
+
+
+class Mirroring:
+    """Belongs to the event loop. `source_of` makes a new source each time, and `passed_gap` gets the text
+    of each accepted gap. See `CopyContext` for the rest."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        replicas: Replicas,
+        workers: WorkerPool,
+        tasks: Tasks,
+        clock: Clock,
+        source_of: Callable[[Bridge], Awaitable[SourceCluster]],
+        full: Callable[[str], str | None],
+        copied: Callable[[Bridge, str, int, int, int, int], None],
+        rule_check: RuleCheck,
+        passed_gap: Callable[[Bridge, str], None],
+    ) -> None:
+        self._passed_gap = passed_gap
+        self._context = CopyContext(metadata, replicas, workers, clock, full, copied, rule_check)
+        self._tasks = tasks
+        self._source_of = source_of
+        self._copies: dict[Partition, PartitionCopy] = {}
+        self._fetching: dict[str, BridgeFetching] = {}
+        self._running: set[tuple[PartitionCopy, str]] = set()
+
+    def start(self) -> None:
+        self._tasks.spawn(self._run(), "keep mirrors")
+
+    def reports(self) -> list[MirrorReport]:
+        """Of the partitions that this node leads."""
+        return [
+            MirrorReport(
+                partition.topic_id,
+                partition.index,
+                partition.high_watermark,
+                copy.source_end,
+                copy.copied_bytes,
+                (copy.problem if copy.wanted else "" if copy.gap_due else copy.stopped) or copy.rule_wait,
+                copy.closed,
+                copy.compared or copy.awaits_source,
+                copy.aborted,
+            )
+            for partition, copy in self._copies.items()
+            if partition.leads and partition.online and copy.mirror is not None
+        ]
+
+    async def _run(self) -> None:
+        try:
+            while True:
+                await self._review()
+                await asyncio.sleep(REVIEW_SECONDS * (1 + len(self._copies) // 1000))
+        finally:
+            for fetching in self._fetching.values():
+                fetching.close()
+
+    async def _review(self) -> None:
+        context = self._context
+        for name, fetching in list(self._fetching.items()):
+            old, bridge = fetching.bridge, context.metadata.image.of(Bridges).by_name.get(name)
+            if (
+                bridge is None
+                or not bridge.fetches
+                or (bridge.bridge_id, bridge.sealed) != (old.bridge_id, old.sealed)
+            ):
+                self._fetching.pop(name).close()
+        async for copy in pausing(list(self._copies.values()), 1024):
+            if copy.mirror is None:
+                del self._copies[copy.partition]
+        async for topic_id in pausing(list(context.metadata.image.mirrors)):
+            topic = context.metadata.image.topics_by_id.get(topic_id)
+            async for partition in pausing(context.replicas.partitions_of(topic.name) if topic else (), 256):
+                if partition.leads and partition.topic_id == topic_id:
+                    if partition not in self._copies:
+                        self._copies[partition] = PartitionCopy(context, partition)
+                    self._look_at(self._copies[partition])
+        nodes = context.metadata.image.of(Nodes)
+        if not nodes.by_id or nodes.level >= GAPS_LEVEL:
+            await self._save_checkpoints()
+
+    async def _save_checkpoints(self) -> None:
+        left = CHECKPOINTS_AT_ONCE
+        async for copy in pausing(list(self._copies.values()), 256):
+            if left and (checkpoint := copy.checkpoint_due) is not None:
+                left -= 1
+                self._copies[copy.partition] = self._copies.pop(copy.partition)
+                self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
+
+    async def _save(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
+        """The next leader has only what is committed."""
+        await partition.wait_committed(checkpoint.end - 1)
+        await self._context.metadata.submit(checkpoint)
+
+    def _look_at(self, copy: PartitionCopy) -> None:
+        if (bridge := copy.bridge) is None or not copy.partition.online:
+            return
+        if copy.wanted:
+            if bridge.name not in self._fetching:
+                self._fetching[bridge.name] = BridgeFetching(
+                    self._context, bridge, self._source_of, self._tasks, self._stop
+                )
+            self._fetching[bridge.name].add(copy)
+        elif bridge.state == "paused":
+            copy.paused_ms = self._context.clock.now_ms() - bridge.since_ms
+        elif bridge.state == "closing" and not copy.closed:
+            self._once(copy, "close", copy.close)
+        if copy.stopped:
+            self._once(copy, "stop", lambda: self._record_stop(copy))
+        if (start := copy.start_due) is not None:
+            self._once(copy, "trim", lambda: copy.partition.delete_records(start))
+
+    def _stop(self, copy: PartitionCopy, error: CannotMirror) -> None:
+        copy.stop(error)
+        self._look_at(copy)
+
+    async def _record_stop(self, copy: PartitionCopy) -> None:
+        """A gap is in the metadata before the copy passes it, so that a promotion names it after a crash."""
+        partition, bridge, gap = copy.partition, copy.bridge, copy.gap_due
+        await self._context.metadata.submit(
+            gap or StopMirror(partition.topic_id, partition.index, copy.stopped)
+        )
+        copy.stopped, copy.gap_due = "", None
+        if gap and bridge:
+            self._passed_gap(bridge, f"{copy.place[0]}-{partition.index}: {gap.text}")
+
+    def _once(self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Do slow work beside the review, unless it is under way. The next review repeats what has failed."""
+
+        async def run() -> None:
+            try:
+                with suppress(RivvenError):
+                    await work()
+            finally:
+                self._running.discard((copy, what))
+
+        if (copy, what) not in self._running:
+            self._running.add((copy, what))
+            self._tasks.spawn(run(), f"{what} the mirror {copy.partition}")

@@ -1,0 +1,174 @@
+"""What the nodes of this cluster do for the one that follows a source: they report, and store offsets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
+from uuid import UUID
+
+from msgspec import Struct, msgpack
+
+from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.mirroring import MirrorReport
+from rivven.features.bridges.plan import copier_of, is_copied, mirrored_topics
+from rivven.features.bridges.promotion import Position
+from rivven.groups.commands import CommitOffsets, OffsetToCommit
+from rivven.groups.service import GroupCoordinator
+from rivven.protocol.namespaces import Translation
+
+T = TypeVar("T")
+
+HAS_MEMBERS: Final = "the group has members here"
+NO_COORDINATOR: Final = "its coordinator here does not answer"
+
+_ASK_SECONDS: Final = 3.0
+_GROUPS_AT_ONCE: Final = 100
+_PASSING: Final = (
+    *(ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS),
+    *(ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS),
+)
+
+_Offsets = list[tuple[UUID, int, int, str]]
+
+
+class BridgeFindings(Struct):
+    """What the follower of a bridge has last found."""
+
+    problem: str = ""
+    waiting: str = ""
+    topics: dict[str, str] = {}
+    groups: dict[str, str] = {}
+    copied_groups: int = 0
+
+
+class BridgeQuestion(Struct, frozen=True):
+    """With `offsets`, by group, it asks to store them. Without, it asks for a `BridgeAnswer`."""
+
+    bridge: str
+    offsets: dict[str, _Offsets] | None = None
+    renew: bool = False
+
+
+class BridgeAnswer(Struct, frozen=True):
+    reports: list[MirrorReport]
+    findings: BridgeFindings | None
+
+
+class BridgeNodes:
+    """`reports` gives this node's. `findings` has those of the bridges that this node follows."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        groups: GroupCoordinator,
+        links: Links | None,
+        reports: Callable[[], list[MirrorReport]],
+    ) -> None:
+        self._metadata, self._groups, self._links, self._reports = metadata, groups, links, reports
+        self.findings: dict[str, BridgeFindings] = {}
+
+    async def gather(self, bridge: Bridge) -> tuple[dict[Position, tuple[int, MirrorReport]], BridgeFindings]:
+        """Each partition's leader with its report. Only the leader that the metadata names counts."""
+        own = self._metadata.node_id
+        nodes = [own, *(node for node in self._metadata.image.nodes.alive if node != own)]
+        answers = await asyncio.gather(
+            *(self._ask(node, BridgeQuestion(bridge.name), BridgeAnswer) for node in nodes)
+        )
+        topics = mirrored_topics(bridge, self._metadata.image)
+        names = {topic.topic_id: name for name, topic in topics.items()}
+        reports, findings = {}, BridgeFindings()
+        for node, answer in zip(nodes, answers, strict=True):
+            findings = (answer and answer.findings) or findings
+            for report in answer.reports if answer else ():
+                if (name := names.get(report.topic_id)) and report.index < topics[name].partitions:
+                    rows = topics[name].rows
+                    if not rows or rows[report.index].leader == node:
+                        reports[name, report.index] = node, report
+        return reports, findings
+
+    async def store_offsets(
+        self,
+        bridge: Bridge,
+        offsets: Mapping[str, Mapping[Position, tuple[int, str]]],
+        ends: Mapping[Position, int],
+        *,
+        renew: bool,
+    ) -> dict[str, str]:
+        """Store the source's offsets, at most the `ends` here. Returns why some groups did not take them."""
+        image, by_node = self._metadata.image, defaultdict[int, dict[str, _Offsets]](dict)
+        topics, rows = mirrored_topics(bridge, image), image.topics[GROUP_TOPIC].rows
+        for group, own in offsets.items():
+            shard = self._groups.shard_of(self._stored(bridge, group))
+            by_node[rows[shard].leader if rows else self._metadata.node_id][group] = [
+                (topics[name].topic_id, index, min(offset, ends[name, index]), text)
+                for (name, index), (offset, text) in own.items()
+                if name in topics and (name, index) in ends
+            ]
+        problems: dict[str, str] = {}
+
+        async def store_at(node: int, groups: list[tuple[str, _Offsets]]) -> None:
+            for start in range(0, len(groups), _GROUPS_AT_ONCE):
+                some = dict(groups[start : start + _GROUPS_AT_ONCE])
+                answer = await self._ask(node, BridgeQuestion(bridge.name, some, renew), dict[str, str])
+                problems.update(dict.fromkeys(some, NO_COORDINATOR) if answer is None else answer)
+
+        await asyncio.gather(*(store_at(node, [*groups.items()]) for node, groups in by_node.items()))
+        return problems
+
+    async def _ask(self, node: int, question: BridgeQuestion, kind: type[T]) -> T | None:
+        try:
+            if self._links is None or node == self._metadata.node_id:
+                async with asyncio.timeout(_ASK_SECONDS):
+                    return decoded(memoryview(await self._answer(question)), kind)
+            answer = await self._links.call(node, Call.BRIDGES, [msgpack.encode(question)], _ASK_SECONDS)
+            return decoded(answer, kind)
+        except (RivvenError, TimeoutError):
+            return None
+
+    async def answer(self, _peer: Peer, request: memoryview) -> Buffers:
+        """The handler of the call BRIDGES."""
+        return [await self._answer(decoded(request, BridgeQuestion))]
+
+    async def _answer(self, question: BridgeQuestion) -> bytes:
+        if question.offsets is None:
+            mirrors = self._metadata.image.mirrors
+            known = (each for each in self._reports() if each.topic_id in mirrors)
+            reports = [each for each in known if mirrors[each.topic_id].bridge == question.bridge]
+            return msgpack.encode(BridgeAnswer(reports, self.findings.get(question.bridge)))
+        storing = (self._store(question, group, own) for group, own in question.offsets.items())
+        problems = zip(question.offsets, await asyncio.gather(*storing), strict=True)
+        return msgpack.encode({group: problem for group, problem in problems if problem})
+
+    def _stored(self, bridge: Bridge, group: str) -> str:
+        """With tenants, a group of the root that looks like one of theirs has to be escaped."""
+        return Translation(bridge.prefix).stored(group) if self._metadata.image.realms.last_number else group
+
+    async def _store(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
+        """The comparison and the decision take one turn, so that no commit of a client comes between."""
+        image, copier = self._metadata.image, copier_of(question.bridge)
+        try:
+            group = self._stored(image.of(Bridges).bridge(question.bridge), group)
+            self._groups.committed_offsets(group)  # It raises unless this node coordinates the group.
+            here = next(filter(None, (each.offsets_of(group) for each in self._groups.deciding())), {})
+            due = []
+            for topic_id, index, offset, text in offsets:
+                # After a promotion, a late copy must not reach a topic that has a history of its own.
+                if (mirror := image.mirrors.get(topic_id)) and mirror.bridge == question.bridge:
+                    topic = image.topics_by_id[topic_id].name
+                    if is_copied(offset, text, here.get(topic, {}).get(index), copier, renew=question.renew):
+                        due.append(OffsetToCommit(topic, index, offset, -1, text))
+            codes = (
+                await self._groups.submit(CommitOffsets(group, tuple(due), principal=copier)) if due else ()
+            )
+        except RivvenError as error:
+            return NO_COORDINATOR if error.code in _PASSING else error.message
+        code = next(filter(None, codes), None)
+        if code is ErrorCode.UNKNOWN_MEMBER_ID:
+            return HAS_MEMBERS
+        return "" if code is None else f"its offsets are refused here with {code.name}"

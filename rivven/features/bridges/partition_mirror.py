@@ -1,0 +1,601 @@
+"""Copies one partition from the source while this node leads it, and ends the copy for a promotion.
+
+A copy goes on at the end of its log. Whenever something may have happened unseen, such as a restart or a new
+leader on either side, the newest records are fetched again and compared first (ADR 0029).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.mirrors.bridges import (
+    COMPACTED,
+    DELETED,
+    PAUSED,
+    TRUNCATED,
+    Bridge,
+    Bridges,
+    Mirror,
+    MirrorCheckpoint,
+    MirrorGap,
+    gap_kind,
+)
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.replication.replica import Replica
+from rivven.core.turns import this_turn
+from rivven.errors import RivvenError
+from rivven.features.bridges import batches
+from rivven.features.bridges.batches import GAP_MAX, CannotMirror
+from rivven.features.bridges.comparison import KeyComparison, batch_at, other_records
+from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
+from rivven.log.workers import WorkerPool
+from rivven.protocol.messages import FetchResponse
+from rivven.protocol.namespaces import local
+from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch
+from rivven.records.control import Marker, build_marker, read_marker
+from rivven.records.record_checks import compiled
+from rivven.records.validation import INLINE_INFLATED_MAX
+
+LEAP_MAX = 2**42
+"""The offsets that a mirror passes over at most. Each 2**31 of them cost an empty segment for a while."""
+LEAPS_PER_ANSWER = 16
+TRAILING_MS = 60_000
+"""A copy that nothing interrupts may trail its source this long, however short delete.retention.ms is."""
+RETRY_SECONDS, RETRY_SECONDS_MAX = 0.1, 5.0
+QUIET_FAILURES = 3
+"""A partition has a problem only after this many failures in a row. A change of leaders takes fewer."""
+CHECKPOINT_MS = 4_000
+"""The least time between two checkpoints of a compacted partition. They are a tenth of its
+delete.retention.ms apart."""
+ABORTS_NAMED = 100
+"""The transactions of one partition that a promotion reports."""
+
+_PASSED_OVER = ("truncated", "unreadable")
+"""The source still has records in such a gap, and the mirror must not store them."""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyContext:
+    """What the copies of a node share."""
+
+    metadata: MetadataService
+    replicas: Replicas
+    workers: WorkerPool
+    clock: Clock
+    full: Callable[[str], str | None]
+    """Why a topic may store no more, if a quota says so."""
+    copied: Callable[[Bridge, str, int, int, int, int], None]
+    """Gets the topic, partition, first offset, next offset and bytes of each append."""
+    rule_check: RuleCheck
+    room: memoryview = field(default_factory=lambda: memoryview(bytearray(INLINE_INFLATED_MAX)))
+
+
+class CopyPosition(NamedTuple):
+    """What a fetch asks of a partition. The answer counts only if the copy still has this position."""
+
+    offset: int
+    last_epoch: int
+    """The source's leader epoch of the last batch, or -1 (KIP-320)."""
+    compares: bool
+    leader_epoch: int
+
+
+class _RuleWait(NamedTuple):
+    problem: str
+    rules: Rules
+    version: int
+    """That of the metadata. Only a change there, such as a new schema, can let the batch pass."""
+    until: float
+
+
+class PartitionCopy:
+    """Belongs to the event loop. Its methods that store raise CannotMirror, and RivvenError to try again."""
+
+    def __init__(self, context: CopyContext, partition: Partition) -> None:
+        self._context = context
+        self.partition = partition
+        self.place = local(partition.topic_name), partition.index
+        self.source_start = self.source_end = -1
+        self.copied_bytes = 0
+        self.stopped = ""
+        """Why it has stopped, until the metadata says so."""
+        self.gap_due: MirrorGap | None = None
+        """The accepted gap that it has stopped at. It goes on once the metadata has that."""
+        self.aborted: list[int] = []
+        """The producers, by their ids at the source, whose transactions a promotion has aborted."""
+        self.awaits_source = False
+        """Whether the source has yet to grow to the end of an accepted gap."""
+        self.paused_ms = 0
+        """How long its bridge was paused before this fetch."""
+        self.retry_at = 0.0
+        self._failures, self._failure = 0, ""
+        self._lock = asyncio.Lock()
+        self._reached = -1, -1
+        """The leader epoch and the log end to which the following three apply."""
+        self.compared, self._last_epoch, self._last_crc = False, -1, -1
+        self._keys: KeyComparison | None = None
+        self._purged_end = 0
+        """Kafka Streams has processed and deleted all below this offset."""
+        self._committed_by = 0
+        """The replicas must have this offset before more is fetched."""
+        self._level_ms = 0
+        """All that the source had at this time is copied."""
+        self._goal = 0, 0
+        """The source's end at a later time, and that time."""
+        self._interrupted = True
+        self._closed_in = -1
+        self._wait: _RuleWait | None = None
+
+    # -- what the metadata says ------------------------------------------------------------------------------
+
+    @property
+    def mirror(self) -> Mirror | None:
+        partition = self.partition
+        return None if partition.deleted else self._context.metadata.image.mirrors.get(partition.topic_id)
+
+    @property
+    def bridge(self) -> Bridge | None:
+        mirror = self.mirror
+        return None if mirror is None else self._context.metadata.image.of(Bridges).by_name.get(mirror.bridge)
+
+    @property
+    def wanted(self) -> bool:
+        """Whether this node is to fetch it now."""
+        mirror, bridge, partition = self.mirror, self.bridge, self.partition
+        if mirror is None or bridge is None or not (bridge.fetches and partition.leads and partition.online):
+            return False
+        return not (self.stopped or mirror.stop_of(partition.index))
+
+    @property
+    def problem(self) -> str:
+        """What holds the copy up for the time being."""
+        if not self._context.replicas.directory.accepting:
+            return "the disk here is full"
+        failure = self._failure if self._failures >= QUIET_FAILURES and not self.awaits_source else ""
+        return self._context.full(self.partition.topic_name) or failure
+
+    @property
+    def rule_wait(self) -> str:
+        """Names the rule on write that keeps the next batch out, if there is one."""
+        wait = self._wait
+        return wait.problem if wait is not None and wait.rules == self._rules() else ""
+
+    def _rules(self) -> Rules:
+        return self._context.rule_check.rules(self.partition.topic_name)
+
+    # -- asking ----------------------------------------------------------------------------------------------
+
+    def ready(self, now: float) -> bool:
+        """Whether there is room for more, on the disk and at the other replicas."""
+        context, partition = self._context, self.partition
+        if now < self.retry_at or not context.replicas.directory.accepting:
+            return False
+        wait = self._wait
+        if wait and self.rule_wait and (now < wait.until or wait.version == context.metadata.image.version):
+            return False
+        committed = partition.high_watermark >= min(self._committed_by, partition.log_end_offset)
+        return committed and context.full(partition.topic_name) is None
+
+    def doubt(self) -> None:
+        """The source may have changed unseen, so the last batch has to be compared."""
+        self.compared, self._interrupted, self._keys = False, True, None
+
+    def failed(self, why: str) -> None:
+        self.doubt()
+        self._failures, self._failure = self._failures + 1, why
+        pause = min(RETRY_SECONDS * 2 ** min(self._failures - 1, 16), RETRY_SECONDS_MAX)
+        self.retry_at = self._context.clock.monotonic() + pause
+
+    @property
+    def _start(self) -> int:
+        """Where the source began when the mirror was made."""
+        return 0 if (mirror := self.mirror) is None else mirror.start_of(self.partition.index)
+
+    @property
+    def _gap(self) -> MirrorGap | None:
+        """The newest accepted gap."""
+        gaps = () if (mirror := self.mirror) is None else mirror.gaps.get(self.partition.index, ())
+        return gaps[-1] if gaps else None
+
+    @property
+    def _begin(self) -> int:
+        """Nothing below this offset is fetched or compared."""
+        return max(self._start, self._purged_end, gap.end if (gap := self._gap) else 0)
+
+    @property
+    def _gap_ahead(self) -> MirrorGap | None:
+        """The newest gap, while no record after it is stored."""
+        gap = self._gap
+        return gap if gap and self.partition.log_end_offset <= gap.end else None
+
+    @property
+    def _checkpoint(self) -> MirrorCheckpoint | None:
+        """It does not count for a log that has lost records since, as by a restore."""
+        found = None if (mirror := self.mirror) is None else mirror.checkpoints.get(self.partition.index)
+        return found if found and found.end <= self.partition.log_end_offset else None
+
+    @property
+    def _saved_crc(self) -> int:
+        found = self._checkpoint
+        return found.last_crc if found and found.end == self.partition.log_end_offset else -1
+
+    def position(self) -> CopyPosition:
+        log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._begin
+        end = log.log_end_offset
+        if self._reached != (epoch, end):  # Another node has led meanwhile, or a write has failed.
+            self._reached, self._goal, self._wait = (epoch, end), (0, 0), None
+            self._last_epoch = self._last_crc = -1
+            self._level_ms = self._level_ms if end >= self._committed_by else 0
+            self.doubt()
+        if end <= begin:
+            self._last_epoch = -1
+        elif not self.compared and (end > log.log_start_offset or self._saved_crc >= 0):
+            return CopyPosition(self._keys.offset if self._keys else end - 1, -1, True, epoch)
+        return CopyPosition(max(end, begin), self._last_epoch, False, epoch)
+
+    def _still_at(self, asked: CopyPosition) -> bool:
+        return self.wanted and self.position() == asked
+
+    # -- answers ---------------------------------------------------------------------------------------------
+
+    def judge(self, asked: CopyPosition, earliest: int, latest: int, processed: int = -1) -> None:
+        """Take the bounds of a source that does not have the offset, or whose end is below it.
+
+        `processed` is the offset that Kafka Streams has committed, if the topic is one that it purges.
+        """
+        if not self._still_at(asked):
+            return
+        end, gap = asked.offset + asked.compares, self._gap_ahead
+        if asked.compares and self._keys is not None:
+            if latest < end and self._keys.unmatched:
+                offset = min(self._keys.unmatched.values())
+                self._check_outdated(offset)
+                raise CannotMirror(f"{TRUNCATED}: only one side has the record at offset {offset}")
+        elif latest < end:
+            if gap is None or (gap.cause != "truncated" and latest < self.partition.log_end_offset):
+                raise CannotMirror(f"{TRUNCATED}: it ends at offset {latest}, this mirror at {end}")
+            self.awaits_source = True
+        elif end < earliest <= processed:
+            self._purged_end, self._failures, self.retry_at = earliest, 0, 0.0
+        elif earliest > end:
+            raise CannotMirror(f"{DELETED} {end} to {earliest - 1} before they were copied", earliest)
+        elif earliest == end and asked.compares:
+            self.compared, self.retry_at = True, 0.0
+
+    def stop(self, error: CannotMirror) -> None:
+        """Stop for good, or until the metadata has the gap if the operator has accepted it."""
+        mirror, partition, last = self.mirror, self.partition, self._gap_ahead
+        self.stopped, self.gap_due = str(error), None
+        kind, end = gap_kind(self.stopped), partition.log_end_offset
+        if mirror is None or kind == "ended":
+            return
+        first, unleapt = max(end, self._begin), last is not None and end < last.end
+        aborts = kind in ("truncated", "deleted") or error.skips_marker
+        to = max(first, error.resume_at)
+        if aborts and kind in _PASSED_OVER:  # Each abort takes an offset.
+            to = max(to, end + len(self._open_transactions()))
+        aborts = aborts or bool(last and unleapt and last.aborts)
+        # Old formats take many answers, and retention goes on while the gap is being recorded.
+        alike = last and ({kind, last.cause} <= {*_PASSED_OVER} or (unleapt and kind == last.cause))
+        if last and alike and error.resume_at > last.end:
+            self.gap_due = replace(last, end=to, aborts=aborts)
+        elif mirror.accepted.get(partition.index) == kind:
+            self.gap_due = MirrorGap(partition.topic_id, partition.index, kind, first, to, aborts)
+
+    async def take(self, asked: CopyPosition, entry: FetchResponse.PartitionData) -> bool:
+        """Store an answer that has no error. Returns whether the copy has come any further."""
+        async with self._lock:
+            self.partition.check_online()  # Opening the log may move its end.
+            if not self._still_at(asked):
+                return False
+            if entry.diverging_epoch is not None and entry.diverging_epoch.end_offset >= 0:
+                offset = min(entry.diverging_epoch.end_offset, asked.offset)
+                raise CannotMirror(f"{TRUNCATED}: it differs from offset {offset} on, or earlier")
+            records = entry.records if isinstance(entry.records, memoryview) else memoryview(b"")
+            self.awaits_source = self.awaits_source and entry.high_watermark < asked.offset
+            if asked.compares:
+                moved = await self._compare(asked, records, entry.log_start_offset)
+            else:
+                try:
+                    moved = await self._store(asked, records, entry.high_watermark)
+                except CannotMirror as error:
+                    if gap_kind(str(error)) == "unreadable":
+                        found = batches.end_of_unreadable(records, asked.offset, entry.high_watermark)
+                        error.resume_at, error.skips_marker = found
+                    raise
+                if self._still_at(asked) or moved:
+                    self.source_start = min(entry.log_start_offset, asked.offset)
+                    self._note_level(entry.high_watermark)
+            self.source_end = entry.high_watermark
+            if not asked.compares:
+                self._failures = 0
+            return moved
+
+    async def _compare(self, asked: CopyPosition, records: memoryview, source_start: int) -> bool:
+        if (keys := self._keys) is not None:
+            if await keys.take(records) and keys is self._keys:
+                self.compared, self._keys = True, None
+            return keys.offset != asked.offset
+        first = next(batches.whole_batches(records, asked.offset), None)
+        if first is None:
+            return False
+        own, (batch, header), end = await self._last_batch(), first, asked.offset + 1
+        if not self._still_at(asked):
+            return False
+        crc = own.crc if own else self._saved_crc
+        if header.base_offset < end:  # Otherwise the source's compaction has removed it.
+            theirs = batches.adopt(batch, header, 0)
+            same = header.last_offset == asked.offset and self._last_epoch in (-1, header.leader_epoch)
+            if not same or not (batches.are_same(own, theirs) if own else self._may_have(crc, theirs)):
+                raise other_records(asked.offset)
+            self._last_epoch = header.leader_epoch
+            if theirs.crc == crc and theirs.record_count:
+                self.compared, self._last_crc = True, crc
+        if own is None:
+            self.compared = True
+        elif not self.compared:
+            floor = max(self._begin, source_start, self.partition.log.log_start_offset)
+            self._keys = KeyComparison(self.partition, self._context.workers, min(floor, end - 1), end)
+        return True
+
+    def _may_have(self, crc: int, theirs: BatchHeader) -> bool:
+        """Whether the source's batch can be the last one of this log, which has been deleted here."""
+        return crc in (-1, theirs.crc) or self.partition.log.config.compacted or not batches.is_whole(theirs)
+
+    async def _last_batch(self) -> BatchHeader | None:
+        await self.partition.log.writer.flush()
+        if not (batch := await batch_at(self.partition, self.partition.log_end_offset - 1)):
+            return None
+        header = parse_header(batch)
+        if header.max_timestamp <= self._context.clock.now_ms():  # Later records are taken to be younger.
+            self._level_ms = max(self._level_ms, header.max_timestamp)
+        return header
+
+    async def _store(self, asked: CopyPosition, records: memoryview, source_end: int) -> bool:
+        end = self.partition.log_end_offset
+        taken, epochs = await self._checked(asked, records)
+        context, topic = self._context, self.partition.topic_name
+        rules, version, verdict = self._rules(), context.metadata.image.version, RuleVerdict(len(taken))
+        if rules and taken:
+            verdict = await context.rule_check.judge(topic, rules, records, taken)
+        if not self._still_at(asked):
+            return False
+        self.compared, taken = True, taken[: verdict.passed]
+        self._note_wait(verdict, rules, version)
+        paused_ms = self.paused_ms
+        if taken or source_end <= end:
+            self.paused_ms = 0
+        first = taken[0].base_offset if taken else asked.offset
+        gap = self._gap_ahead
+        passes_over = gap is not None and gap.cause in _PASSED_OVER
+        if first < (asked.offset if passes_over else end):
+            raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
+        if end <= self._begin and not passes_over:  # Nothing here can be outdated, or that is accepted.
+            self._level_ms, self._interrupted = self._context.clock.now_ms(), False
+        elif taken:
+            self._check_tombstones(asked.offset, taken)
+            self._check_pause(paused_ms)
+        far = end < self._begin or (bool(taken) and taken[-1].last_offset - end > GAP_MAX)
+        if far and first > end and (taken or source_end == first):
+            await self._leap(asked, end, first)
+            reached = self.partition.leader_epoch, self.partition.log_end_offset
+            if not self.wanted or reached != (asked.leader_epoch, first):
+                return True
+        if taken and rules == self._rules():  # After a change of the rules, the batches are fetched again.
+            assert self.mirror is not None
+            context.rule_check.report(self.mirror.bridge, topic, verdict.outcomes)
+            await self._append(asked, records[: sum(header.size_bytes for header in taken)])
+            self._last_epoch, self._last_crc = epochs[len(taken) - 1], taken[-1].crc
+        return self.partition.log_end_offset > end
+
+    def _note_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:
+        """The wait begins with the answer whose first batch may not be stored, and is reported once."""
+        context, mirror, before = self._context, self.mirror, self.rule_wait
+        assert mirror is not None
+        self._wait = None
+        if verdict.problem and not verdict.passed:
+            until = context.clock.monotonic() + RETRY_SECONDS_MAX
+            self._wait = _RuleWait(verdict.problem, rules, version, until)
+            if verdict.refused is not None and verdict.problem != before:
+                context.rule_check.report(mirror.bridge, self.partition.topic_name, [verdict.refused])
+
+    async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], list[int]]:
+        """Adopt the batches up to the first that is bad or far off. Also returns their source's epochs."""
+        context, turn = self._context, this_turn()
+        taken: list[BatchHeader] = []
+        epochs, unsure = [], []
+        try:
+            for batch, original in batches.whole_batches(records, asked.offset):
+                if taken and original.last_offset - taken[-1].last_offset > GAP_MAX:
+                    break
+                header = batches.adopt(batch, original, asked.leader_epoch)
+                if not batches.passes_at_once(batch, header, context.room):
+                    job = partial(batches.passes_compiled, batch, header)
+                    fast = compiled() and batches.is_whole(header)
+                    if not (fast and await context.workers.run_on_thread(job)):
+                        unsure.append(batch)
+                taken.append(header)
+                epochs.append(original.leader_epoch)
+                if turn.over():
+                    await turn.next()
+        except CannotMirror:
+            if not taken:  # Otherwise the next answer begins with this batch.
+                raise
+        if unsure and (bad := await context.workers.run("first_unreadable", unsure)):
+            taken = [header for header in taken if header.base_offset < bad[0]]
+            if not taken:
+                raise batches.corrupt(*bad)
+        return taken, epochs
+
+    def _check_tombstones(self, end: int, taken: list[BatchHeader]) -> None:
+        if sum(header.record_count for header in taken) <= taken[-1].last_offset - end:
+            self._check_outdated(end)
+
+    @property
+    def _saved_level_ms(self) -> int:
+        mirror, found = self.mirror, self._checkpoint
+        return max(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
+
+    def _check_outdated(self, offset: int) -> None:
+        """After delete.retention.ms, what compaction has removed may include a tombstone or a marker."""
+        config = self.partition.log.config
+        behind_ms = self._context.clock.now_ms() - max(self._level_ms, self._saved_level_ms)
+        allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)
+        if config.compacted and behind_ms > allowed_ms:
+            raise CannotMirror(
+                f"{COMPACTED} records after offset {offset} while this mirror was behind for"
+                " longer than delete.retention.ms, so deletions may be missing here"
+            )
+
+    def _check_pause(self, paused_ms: int) -> None:
+        """Such a pause stops the copy once. After that, `_check_tombstones` alone decides."""
+        config = self.partition.log.config
+        if config.compacted and paused_ms > config.delete_retention_ms:
+            raise CannotMirror(
+                f"{PAUSED} for longer than delete.retention.ms;"
+                " another resume goes on, unless the source has compacted what is missing"
+            )
+
+    def _note_level(self, source_end: int) -> None:
+        now_ms, end = self._context.clock.now_ms(), self.partition.log_end_offset
+        if end >= source_end:
+            self._level_ms, self._interrupted = now_ms, False
+        if end >= self._goal[0]:
+            self._level_ms, self._goal = max(self._level_ms, self._goal[1]), (source_end, now_ms)
+
+    @property
+    def checkpoint_due(self) -> MirrorCheckpoint | None:
+        """A checkpoint, if the metadata's is too old for the next leader."""
+        mirror, partition, log = self.mirror, self.partition, self.partition.log
+        end, config = log.log_end_offset, log.config
+        if mirror is None or not self.wanted or self._reached != (partition.leader_epoch, end):
+            return None
+        crc = -1 if config.compacted else self._last_crc
+        spacing_ms = max(config.delete_retention_ms // 10, CHECKPOINT_MS)
+        aging = config.compacted and spacing_ms < config.delete_retention_ms
+        if (
+            (aging and self._level_ms - self._saved_level_ms >= spacing_ms)
+            or (log.log_start_offset == end and crc not in (-1, self._saved_crc))
+            # An accepted gap that was not needed must not excuse a later one.
+            or (partition.index in mirror.accepted and not self._interrupted and 0 <= self.source_end <= end)
+        ):
+            level_ms = max(self._level_ms, self._saved_level_ms)
+            return MirrorCheckpoint(partition.topic_id, partition.index, end, level_ms, crc)
+        return None
+
+    # -- the log ---------------------------------------------------------------------------------------------
+
+    async def _leap(self, asked: CopyPosition, end: int, to: int) -> None:
+        """Take up offsets with empty batches. Followers copy those like any others."""
+        if to - end > LEAP_MAX:
+            raise CannotMirror(f"the source's offsets leap from {end} to {to}, which is too far")
+        filler, gap = bytearray(), self._gap_ahead
+        if end < self._purged_end or (gap and gap.aborts and end < gap.end):
+            # A transaction whose marker lies in the gap would stay open, or end with its producer's next one.
+            for producer_id, epoch, abort in self._aborts()[: to - end]:
+                marker = build_marker(producer_id, epoch, abort, self._context.clock.now_ms())
+                patch_offset_and_epoch(marker, end, asked.leader_epoch)
+                filler += marker
+                end += 1
+        for at in range(end, to, GAP_MAX)[:LEAPS_PER_ANSWER]:
+            filler += batches.empty_batch(at, min(at + GAP_MAX, to), asked.leader_epoch)
+        self._last_crc = -1
+        await self._append(asked, memoryview(filler), counted=False)
+
+    async def _append(self, asked: CopyPosition, copies: memoryview, *, counted: bool = True) -> None:
+        context, partition, bridge = self._context, self.partition, self.bridge
+        assert bridge is not None
+        log = partition.log
+        producers, end = log.usable().producers, log.log_end_offset
+        if counted and log.transactions is not None and len(log.transactions.open) > producers.maximum:
+            raise CannotMirror(f"the source has more than {producers.maximum} open transactions")
+        self._committed_by = end
+        # A replica must not begin to follow another leader halfway through.
+        with partition.held() if isinstance(partition, Replica) else nullcontext():
+            reached = await log.writer.append_replica(copies, end, context.clock.now_ms())
+        self._reached = asked.leader_epoch, reached
+        if counted:
+            self.copied_bytes += len(copies)
+            first = parse_header(copies).base_offset
+            context.copied(bridge, partition.topic_name, partition.index, first, reached, len(copies))
+
+    @property
+    def start_due(self) -> int | None:
+        """The offset at which the log should start, if it starts earlier."""
+        start = min(max(self.source_start, self._start), self.partition.log.committed_end)
+        return start if start > self.partition.log_start_offset and self.partition.leads else None
+
+    # -- promoting -------------------------------------------------------------------------------------------
+
+    def _open_transactions(self) -> list[int]:
+        transactions = self.partition.log.transactions
+        return [each for each in (transactions.open if transactions else ()) if each >= LOCAL_PRODUCER_IDS]
+
+    def _aborts(self) -> list[tuple[int, int, Marker]]:
+        """The producer, its epoch and a marker for each transaction that the source has left open."""
+        producers = self.partition.log.usable().producers
+        return [
+            (producer_id, entry.epoch, Marker(False, max(0, entry.transaction.coordinator_epoch)))
+            for producer_id in self._open_transactions()
+            if (entry := producers.get(producer_id)) is not None and entry.in_transaction
+        ]
+
+    async def close(self) -> None:
+        """Abort what the source has left open, once the bridge is closing. Raises RivvenError."""
+        partition, turn = self.partition, this_turn()
+        async with self._lock:  # An answer that is being stored comes first.
+            epoch, since_ms = partition.leader_epoch, bridge.since_ms if (bridge := self.bridge) else 0
+            partition.check_online()
+            for abort in self._aborts():
+                partition.append_marker(*abort, max(since_ms, self._context.clock.now_ms()))
+                if turn.over():
+                    await turn.next()
+            await partition.log.writer.flush()
+            self.aborted = await self._aborted_since(since_ms)
+            self._closed_in = epoch
+
+    async def _aborted_since(self, since_ms: int) -> list[int]:
+        """The log is asked, because an earlier leader may have written the aborts."""
+        found: list[int] = []
+        end = self.partition.log_end_offset
+        with suppress(RivvenError):  # A damaged batch must not hold up the promotion.
+            while len(found) < ABORTS_NAMED and (batch := await batch_at(self.partition, end - 1)):
+                header = parse_header(batch)
+                if not header.is_control or header.base_offset != end - 1 or header.max_timestamp < since_ms:
+                    break
+                if read_marker(batch, 0, header).commit:
+                    break
+                found.append(header.producer_id - LOCAL_PRODUCER_IDS)
+                end -= 1
+        return found
+
+    @property
+    def closed(self) -> bool:
+        """Whether no leader can ever append a copy or needs to abort one.
+
+        This node knows that the bridge is closing, and of no later leader. So every later one is elected
+        after that in the metadata, and has all that is committed here.
+        """
+        partition, bridge = self.partition, self.bridge
+        if bridge is None or bridge.state != "closing" or not (partition.leads and partition.online):
+            return False
+        rows = self._context.metadata.image.topics_by_id[partition.topic_id].rows
+        newest = rows[partition.index].leader_epoch if rows else partition.leader_epoch
+        if not self._closed_in == partition.leader_epoch == newest or self._open_transactions():
+            return False
+        # A follower that has not fetched from this leader may still have copies of an earlier one, and lead.
+        row, end = partition.row, partition.log_end_offset
+        followers = () if row is None else set(row.synced) - {row.leader}
+        return partition.high_watermark == end and all(
+            partition.follower_end(each) == end for each in followers
+        )

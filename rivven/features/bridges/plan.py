@@ -1,0 +1,175 @@
+"""What a bridge does about the topics and group offsets that it finds at its source. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.commands import (
+    AlterTopicConfigs,
+    ConfigChange,
+    ConfigOperation,
+    CreatePartitions,
+    CreateTopic,
+)
+from rivven.cluster.metadata.config_changes import parsed_topic_value
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.bridges import (
+    FOLLOWED_SETTINGS,
+    WHOLE_TOPIC,
+    Bridge,
+    Bridges,
+    ForMirror,
+    StopMirror,
+)
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.cluster.metadata.topics import Topic
+from rivven.config.settings import INT_MAX, LONG_MAX
+from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
+from rivven.errors import InvalidConfig
+from rivven.groups.events import CommittedOffset
+from rivven.protocol.namespaces import local, looks_stored
+
+NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
+
+_NO_LIMIT: Final = {
+    **dict.fromkeys(("retention.ms", "retention.bytes"), -1),
+    **dict.fromkeys(("delete.retention.ms", "max.compaction.lag.ms", "segment.ms"), LONG_MAX),
+    **dict.fromkeys(("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"), LONG_MAX),
+    **dict.fromkeys(("segment.bytes", "max.message.bytes"), INT_MAX),
+    "min.compaction.lag.ms": 0,
+}
+"""What a negative number means. Redpanda answers -1 for each limit that is turned off."""
+
+_WITHOUT_LOSS: Final = ("compression.type", "min.cleanable.dirty.ratio", "message.timestamp.type")
+"""No value of these deletes a record, so the default stands in for one that is not possible here."""
+
+
+class SourceTopic(Struct, frozen=True):
+    topic_id: UUID
+    partitions: int
+    settings: Mapping[str, str] = {}
+    problem: str = ""
+    """Why the source does not describe it, or not its settings."""
+
+
+@dataclass
+class MirrorPlan:
+    """All is by the names at the source."""
+
+    commands: list[tuple[str, ForMirror | StopMirror]] = field(default_factory=list)
+    problems: dict[str, str] = field(default_factory=dict)
+    missing: dict[str, StopMirror] = field(default_factory=dict)
+    """A node of the source may be behind the others, so these are due only if they are missing again."""
+
+
+def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
+    """The mirrors of a bridge, by their names at the source."""
+    topics = (image.topics_by_id.get(each.topic_id) for each in image.of(Bridges).mirrors_of(bridge.name))
+    return {local(topic.name): topic for topic in topics if topic is not None}
+
+
+def is_wanted(bridge: Bridge, name: str) -> bool:
+    """Two underscores mark the topics of brokers and their tools, which no wildcard takes."""
+    if name in RESERVED_TOPICS or looks_stored(name):
+        return False
+    return name in bridge.topics if name.startswith("__") else bridge.takes_topic(name)
+
+
+def plan_topics(
+    bridge: Bridge,
+    found: Mapping[str, SourceTopic],
+    image: MetadataImage,
+    defaults: Mapping[str, str],
+    new_id: Callable[[], UUID],
+) -> MirrorPlan:
+    """`found` has the source's topics that are wanted or mirrored. No plan deletes anything."""
+    plan, mirrored = MirrorPlan(), mirrored_topics(bridge, image)
+    ended = {name for name, own in mirrored.items() if image.mirrors[own.topic_id].has_ended(WHOLE_TOPIC)}
+    for name in mirrored.keys() - found.keys() - ended:
+        reason = "the topic was deleted at the source, or the login may not see it any more"
+        plan.missing[name] = StopMirror(mirrored[name].topic_id, WHOLE_TOPIC, reason)
+    for name, theirs in sorted(found.items()):
+        own, stored = mirrored.get(name), bridge.prefix + name
+        if own is None and stored in image.topics:
+            plan.problems[name] = NAME_TAKEN
+        elif own is not None and WHOLE_TOPIC in image.mirrors[own.topic_id].stopped:
+            continue
+        elif theirs.problem:
+            plan.problems[name] = theirs.problem
+        elif own is not None and not image.mirrors[own.topic_id].copies(theirs.topic_id):
+            reason = "the topic was made anew at the source"
+            plan.commands.append((name, StopMirror(own.topic_id, WHOLE_TOPIC, reason)))
+        elif own is not None and theirs.partitions < own.partitions:
+            reason = "the topic has fewer partitions at the source, so it was made anew"
+            plan.missing[name] = StopMirror(own.topic_id, WHOLE_TOPIC, reason)
+        else:
+            source_id = theirs.topic_id if own is None else image.mirrors[own.topic_id].source_id
+            try:
+                for command in _changes(stored, theirs, own, defaults, new_id):
+                    whole = ForMirror(bridge.name, bridge.bridge_id, source_id, command)
+                    plan.commands.append((name, whole))
+            except InvalidConfig as error:
+                plan.problems[name] = f"a setting of the source is not possible here: {error.message}"
+    return plan
+
+
+def _changes(
+    stored: str,
+    theirs: SourceTopic,
+    own: Topic | None,
+    defaults: Mapping[str, str],
+    new_id: Callable[[], UUID],
+) -> Iterator[CreateTopic | CreatePartitions | AlterTopicConfigs]:
+    """The source's defaults count too, or a shorter retention here would delete what the source keeps."""
+    count = theirs.partitions
+    if own is not None and count > own.partitions:
+        yield CreatePartitions(stored, count)
+    present = {**defaults, **(own.configs if own else {})}
+    wanted = {name: text for name, text in theirs.settings.items() if name in FOLLOWED_SETTINGS}
+    if wanted.get("cleanup.policy") in ("", "none"):  # The source deletes nothing.
+        wanted |= {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+    wanted = {name: _nearest(name, text) for name, text in wanted.items()}
+    differing = [(name, text) for name, text in wanted.items() if present.get(name) != text]
+    if own is None:
+        yield CreateTopic(stored, new_id(), count, configs=tuple(differing))
+    elif differing:
+        changes = (ConfigChange(name, ConfigOperation.SET.value, text) for name, text in differing)
+        yield AlterTopicConfigs(stored, tuple(changes))
+
+
+@lru_cache(1024)  # Thousands of topics have the same few values, in every round.
+def _nearest(name: str, text: str) -> str:
+    """The canonical value here that is nearest to the source's. Raises InvalidConfig."""
+    try:
+        return parsed_topic_value(name, text)
+    except InvalidConfig:
+        if name in _WITHOUT_LOSS:
+            return TOPIC_DEFAULTS[name]
+        if name not in _NO_LIMIT or not re.fullmatch("-?[0-9]{1,40}", text):
+            raise
+    lowest = int(TOPIC_SETTINGS[name].minimum or 0)
+    return str(lowest if 0 <= int(text) < lowest else _NO_LIMIT[name])
+
+
+def copier_of(bridge: str) -> str:
+    """The principal that is stored with a copied offset. It tells that from one committed here."""
+    return f"Bridge:{bridge}"
+
+
+def is_copied(offset: int, metadata: str, here: CommittedOffset | None, copier: str, *, renew: bool) -> bool:
+    """Whether an offset of the source replaces `here`. It never takes back what was committed here.
+
+    With `renew` an unchanged copy is written again, so that its time to expire begins anew.
+    """
+    if here is None:
+        return True
+    if here.principal != copier:
+        return offset > here.offset
+    return renew or (offset, metadata) != (here.offset, here.metadata)

@@ -1,0 +1,205 @@
+"""The target's side of the terms in `api/bridged/terms`: it asks for them, and puts them in force."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from msgspec import DecodeError, json
+
+from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
+from rivven.api.context import BRIDGE_CLIENT
+from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.mirrors.inherited import Inheritances, Inherited, adoption, joined
+from rivven.cluster.metadata.registry.records import CopySchemas
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.view import RealmMetadata
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.serving.policy import (
+    ASK_AGAIN,
+    REFUSAL_KEY,
+    REGION_KEY,
+    STAMP_LENGTH,
+    TERMS_KEY,
+    TopicTerms,
+)
+from rivven.features.data_rules.plans import subjects_of
+from rivven.protocol import messages as m
+from rivven.rights.regions import RegionGuard
+from rivven.rules.document import RuleFault, document_of, parse_rules
+from rivven.rules.lifting import lifted_masks
+
+_Asked = m.DescribeConfigsRequest.DescribeConfigsResource
+_Answer = m.DescribeConfigsResponse.DescribeConfigsResult
+
+_OF_EVERY_RIVVEN: Final = "encryption.enabled"
+"""Only an older Rivven answers with this setting. It would give masked records as the real ones."""
+
+_UNKNOWN_RULES: Final = "the source has rules that this version does not know: upgrade this cluster"
+_KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules remove` lifts it"
+
+STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
+"""So many fit into the `rack_id` of one Fetch."""
+
+_IDS_AT_ONCE: Final = 1_000
+
+
+class UnwelcomeSource(RivvenError):
+    """This side refuses the source, which would go on answering fetches."""
+
+
+class SourceLifts(NamedTuple):
+    """What the target does about a mask that the source lifts."""
+
+    protect_masks: bool
+    report: Callable[[str], None]
+
+
+def client_id(region: str | None) -> str:
+    """What every request to a source carries."""
+    return BRIDGE_CLIENT + (region or "")
+
+
+def stamps(image: MetadataImage, topics: Iterable[str]) -> str:
+    """The `rack_id` of a Fetch for these mirrors, by their stored names."""
+    if not (inherited := image.inherited):
+        return ""
+    known = (image.topics[name].topic_id for name in dict.fromkeys(topics) if name in image.topics)
+    return "".join(inherited[key].stamp for key in known if key in inherited)[: STAMPS_MAX * STAMP_LENGTH]
+
+
+async def agree(
+    send: Callable[[m.DescribeConfigsRequest], Awaitable[Any]],
+    metadata: MetadataService,
+    guard: RegionGuard,
+    name: str,
+    realm: str,
+    source_region: str | None,
+    topics: Mapping[str, str],
+    lifts: SourceLifts,
+) -> dict[str, str]:
+    """Follow the terms of mirrors, given by their source's and their stored names. Returns why some wait.
+
+    A topic that has no mirror yet only shows whether the source knows terms. Raises RivvenError if either
+    side refuses the whole bridge.
+    """
+    image = metadata.image
+    mirrors = {source: image.topics[stored] for source, stored in topics.items() if stored in image.topics}
+    held = image.of(Inheritances).of
+    keys = dict.fromkeys(topics, TERMS_KEY)
+    keys |= {source: f"{TERMS_KEY}={held(topic.topic_id).stamp}" for source, topic in mirrors.items()}
+    problems, resource = {}, f"bridge:{name}"
+    while True:
+        answers = await _ask(send, {BRIDGE_RESOURCE: TERMS_KEY, **keys})
+        probe = answers.get(BRIDGE_RESOURCE)
+        if probe is not None and probe.error_code == ErrorCode.POLICY_VIOLATION:
+            raise guard.refuse(realm, resource, f"the source refuses: {probe.error_message}")
+        if reason := _unwelcome(answers, guard, realm, source_region):
+            raise UnwelcomeSource(guard.refuse(realm, resource, reason).message, ErrorCode.POLICY_VIOLATION)
+        answered = [source for source in keys if source in mirrors and source in answers]
+        for source in answered:
+            if problem := await _follow(answers[source], mirrors[source], metadata, realm, lifts):
+                problems[source] = problem
+                guard.refuse(realm, resource, f"{source}: {problem}")
+        left = {source: keys[source] for source in answered if answers[source].error_code == ASK_AGAIN}
+        if not left or left == keys:
+            return problems
+        keys = left
+
+
+async def _ask(
+    send: Callable[[m.DescribeConfigsRequest], Awaitable[Any]], keys: Mapping[str, str]
+) -> dict[str, _Answer]:
+    resources = [
+        _Asked(
+            resource_type=ConfigResource.TOPIC, resource_name=name, configuration_keys=[key, _OF_EVERY_RIVVEN]
+        )
+        for name, key in keys.items()
+    ]
+    response = await send(m.DescribeConfigsRequest(resources=resources))
+    return {result.resource_name: result for result in response.results}
+
+
+def _unwelcome(answers: Mapping[str, _Answer], guard: RegionGuard, realm: str, declared: str | None) -> str:
+    if any(_text(answer, _OF_EVERY_RIVVEN) for answer in answers.values()):
+        return "the source is a Rivven that is too old to consent to a bridge: upgrade it"
+    told = _text(answers[BRIDGE_RESOURCE], REGION_KEY)[:64] if BRIDGE_RESOURCE in answers else ""
+    if told and declared and told != declared:
+        return f"the source lies in {told}, and not in {declared}"
+    reason = guard.refusal(realm, told or declared, "the source")
+    return reason and reason + ("" if told or declared else "; name its region with --source-region")
+
+
+def _text(answer: _Answer, key: str) -> str:
+    return "".join(entry.value or "" for entry in answer.configs if entry.name == key)
+
+
+async def _follow(
+    answer: _Answer, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
+) -> str:
+    """Put a topic's terms in force, if they have changed. Returns why it waits, or no text."""
+    if answer.error_code:  # The bridge meets all other errors when it reads the settings.
+        refused = answer.error_code == ErrorCode.POLICY_VIOLATION
+        return f"the source refuses: {answer.error_message}" if refused else ""
+    if text := _text(answer, TERMS_KEY):
+        if (mirror := metadata.image.mirrors.get(topic.topic_id)) is None:
+            return ""
+        try:
+            stamp, source_id, terms = json.decode(text, type=tuple[str, UUID, TopicTerms])
+            for rule in terms.rules:
+                next(parse_rules([document_of(rule)]))
+        except (DecodeError, RuleFault):
+            return _UNKNOWN_RULES
+        if source_id != mirror.source_id:
+            return ""  # The topic was made anew, so the mirror stops. Its records keep their masks.
+        # Decoding drops what this version does not know, and a mask might then select less.
+        if terms.stamp(source_id) != stamp or any(
+            rule.topics != (answer.resource_name,) for rule in terms.rules
+        ):
+            return _UNKNOWN_RULES
+        if problem := await _put_in_force(terms, stamp, topic, metadata, realm, lifts):
+            return problem
+    refusal = _text(answer, REFUSAL_KEY)
+    return refusal and f"the source refuses: {refusal}"
+
+
+async def _put_in_force(
+    terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
+) -> str:
+    """New rules come first, so that they cover what was copied before. Old rules go last, because a new
+    one may select by tags of a schema that is not here yet."""
+    before = metadata.image.of(Inheritances).of(topic.topic_id)
+    subjects = tuple(sorted({version.subject for version, _ in terms.versions})) if terms.rules else ()
+    both = joined(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
+    try:
+        if both != (before.rules, before.subjects):
+            await metadata.submit(Inherited(topic.topic_id, realm, "", *both, before.regions))
+        owner = RealmMetadata(metadata, realm) if realm else metadata
+        ids = terms.other_ids
+        commands = [CopySchemas(versions=(each,)) for each in terms.versions]
+        commands += [CopySchemas(ids=ids[at : at + _IDS_AT_ONCE]) for at in range(0, len(ids), _IDS_AT_ONCE)]
+        registry = subjects_of(metadata.image, topic.name)
+        for command in [each for each in commands if registry.copied(each)]:
+            await owner.submit(command)
+        lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]
+        if lifted and lifts.protect_masks:
+            await _adopt(owner, Inherited(topic.topic_id, rules=tuple(rule for rule, _ in lifted)))
+        await metadata.submit(Inherited(topic.topic_id, realm, stamp, terms.rules, subjects, terms.regions))
+    except RivvenError as error:
+        if error.code not in (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_REQUEST):
+            raise
+        return f"its rules, schemas and regions cannot be put in force here: {error.message}"
+    for rule, each in lifted:
+        outcome = _KEPT if lifts.protect_masks else each.shows
+        lifts.report(f"the source has lifted the mask {rule.name} of {rule.topics[0]}: {outcome}")
+    return ""
+
+
+async def _adopt(owner: MetadataService, masks: Inherited) -> None:
+    """Make inherited masks ordinary rules, which only a change that names them can lift."""
+    own = owner.image.of(DataRules)
+    if (revision := adoption(own, [masks], 0)) is not None:
+        await owner.submit(PutDataRules(revision.rules, revision.principal, own.revision))

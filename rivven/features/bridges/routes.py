@@ -1,0 +1,252 @@
+"""The routes of bridges. No answer and no audit event holds the properties of a source."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
+
+from msgspec import to_builtins
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.audit.events import Fact
+from rivven.cluster.metadata.mirrors.bridges import (
+    BRIDGE_PATTERNS_MAX,
+    WHOLE_TOPIC,
+    Bridge,
+    Bridges,
+    BridgeState,
+    DeleteBridge,
+    MoveBridge,
+)
+from rivven.cluster.metadata.service import MetadataService
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.protocol.namespaces import local
+from rivven.types import Operation
+
+if TYPE_CHECKING:
+    from rivven.features.bridges.service import BridgeService
+
+_Patterns = Annotated[list[str], Field(max_length=BRIDGE_PATTERNS_MAX)]
+_Label = Annotated[str, Field(max_length=256)]
+_STOPS_AUDITED = 100
+_PROPERTIES = "How to reach the source and log in, in librdkafka's names. Files are given by their content."
+
+
+class BridgeRequest(Input):
+    name: str
+    properties: dict[str, str] = Field(description=_PROPERTIES, repr=False)
+    topics: _Patterns = Field(description="Names at the source; `*` stands for any characters.")
+    groups: _Patterns = Field(default=[], description="The groups whose offsets are copied.")
+    into: _Label = Field(default="", description="A namespace, as TENANT/NAME; by default the root.")
+    source_region: _Label = Field(default="", description="Where the source lies.")
+    target_region: _Label = Field(default="", description="If given, this cluster must lie there.")
+    key_id: _Label = Field(default="", description="A name for the credentials. They must then use TLS.")
+    validate_only: bool = Field(default=False, description="Try the source, and create nothing.")
+
+
+class BridgeUpdate(Input):
+    properties: dict[str, str] | None = Field(default=None, description=_PROPERTIES, repr=False)
+    topics: _Patterns | None = Field(default=None, description="Topics that are mirrors stay mirrors.")
+    groups: _Patterns | None = None
+    key_id: _Label | None = Field(default=None, description="It changes only with `properties`.")
+    validate_only: bool = False
+
+
+class BridgeResumption(Input):
+    accept_gaps: list[_Label] = Field(
+        default=[],
+        max_length=BRIDGE_PATTERNS_MAX,
+        description="Patterns of topics whose stopped partitions go on although records are missing.",
+    )
+
+
+class SourceAccessRequest(Input):
+    properties: dict[str, str] = Field(description=_PROPERTIES, repr=False)
+
+
+class SourceAccessInfo(BaseModel):
+    acls: list[dict[str, Any]] = Field(description="As in a file for `rivven apply`.")
+    quotas: list[dict[str, Any]] = Field(description="As in a file for `rivven apply`.")
+    warnings: list[str] = Field(description="What is left out, and why.")
+
+
+class BridgePromotion(Input):
+    force: bool = Field(default=False, description="Do not wait for the source, which may be gone.")
+
+
+class StatusQuery(Input):
+    ask_source: bool = Field(
+        default=True, description="Otherwise the lag is that of the leaders' last fetch."
+    )
+
+
+class BridgeInfo(BaseModel):
+    name: str
+    state: BridgeState
+    since_ms: int = Field(description="When it got its state.")
+    address: str = Field(description="The source's bootstrap servers.")
+    source_cluster: str
+    source_region: str
+    target_region: str
+    key_id: str
+    into: str = Field(description="The namespace of the mirrors; empty for the root.")
+    topics: list[str]
+    groups: list[str]
+    mirrors: list[str] = Field(description="The topics that it copies.")
+    note: str = Field(description="Why a promotion was refused, or what to know after one.")
+
+
+class MirrorPartitionInfo(BaseModel):
+    topic: str
+    partition: int
+    leader: int | None = Field(description="The node that copies it; null if none has answered.")
+    end: int | None = Field(description="The high watermark here.")
+    source_end: int | None
+    lag: int | None
+    stopped: bool = Field(description="It is not copied until the bridge is resumed.")
+    problem: str
+    gaps: list[str] = Field(description="What it lacks, as the operator has accepted.")
+
+
+class BridgeStatusInfo(BridgeInfo):
+    lag: int | None = Field(description="Offsets that are still to be copied; null if that is unknown.")
+    problem: str = Field(description="What is wrong with the source as a whole.")
+    waiting: str = Field(description="What a promotion waits for.")
+    partitions: list[MirrorPartitionInfo]
+    topic_problems: dict[str, str] = Field(description="Topics that do not follow the source, and why.")
+    group_problems: dict[str, str] = Field(description="Groups whose offsets are not copied, and why.")
+    copied_groups: int = Field(description="How many groups have their offsets copied.")
+
+
+def _facts(call: AdminRequest) -> dict[str, Fact]:
+    given = call.body.model_dump(exclude_none=True, exclude={"properties"}) if call.body else {}
+    replaces = getattr(call.body, "properties", None) is not None
+    return {**given, **({"new_credentials": True} if replaces else {}), **call.outcome}
+
+
+class _BridgeHandlers:
+    """Only what needs the source loads the service."""
+
+    def __init__(self, metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> None:
+        self._metadata, self._service, self._region = metadata, service, region
+
+    def _named(self, call: AdminRequest) -> Bridge:
+        return self._metadata.image.of(Bridges).bridge(call.path["name"])
+
+    def realm_of(self, call: AdminRequest) -> str:
+        """The namespace that the bridge of a request copies into, if both exist."""
+        image = self._metadata.image
+        if "name" in call.path:
+            found = image.of(Bridges).by_name.get(call.path["name"])
+            return found.realm if found else ""
+        into: str = call.body.into if "/" in call.body.into else f"{call.body.into}/default"
+        return into if into in image.realms.namespaces else ""
+
+    def _shown(self, bridge: Bridge) -> BridgeInfo:
+        own = {name: getattr(bridge, name) for name in BridgeInfo.model_fields if hasattr(bridge, name)}
+        image = self._metadata.image
+        topics = (image.topics_by_id[each.topic_id] for each in image.of(Bridges).mirrors_of(bridge.name))
+        mirrors = sorted(local(topic.name) for topic in topics)
+        return BridgeInfo(**own, into=bridge.realm, target_region=self._region, mirrors=mirrors)
+
+    async def listing(self, call: AdminRequest) -> Listing[BridgeInfo]:
+        every = self._metadata.image.of(Bridges).by_name.values()
+        return page(every, lambda bridge: bridge.name, self._shown, call.query)
+
+    async def status(self, call: AdminRequest) -> BridgeStatusInfo:
+        bridge = self._named(call)
+        found = await self._service().status(bridge, ask_source=call.query.ask_source)
+        return BridgeStatusInfo(**self._shown(bridge).model_dump(), **to_builtins(found))
+
+    async def create(self, call: AdminRequest) -> BridgeInfo:
+        made = await self._service().create(**call.body.model_dump(), principal=str(call.subject.principal))
+        call.outcome = {"address": made.address, "source_cluster": made.source_cluster}
+        return self._shown(made)
+
+    async def update(self, call: AdminRequest) -> BridgeInfo:
+        changed = await self._service().update(self._named(call), **call.body.model_dump())
+        call.outcome = {"address": changed.address}
+        return self._shown(changed)
+
+    async def move(self, state: BridgeState, call: AdminRequest) -> BridgeInfo:
+        bridge = self._named(call)
+        forced = call.body is not None and call.body.force
+        command = MoveBridge(bridge.name, bridge.bridge_id, "closing" if forced else state, forced=forced)
+        return self._shown(await self._metadata.submit(command))
+
+    async def resume(self, call: AdminRequest) -> BridgeInfo:
+        bridge, image = self._named(call), self._metadata.image
+        patterns = () if call.body is None else tuple(call.body.accept_gaps)
+        stops = [
+            local(image.topics_by_id[topic_id].name)
+            + ("" if index == WHOLE_TOPIC else f"-{index}")
+            + f": {text}"
+            for (topic_id, index), text in image.of(Bridges).stops_matching(bridge, patterns, image).items()
+        ]
+        call.outcome = {"stops": stops[:_STOPS_AUDITED]} if patterns else {}
+        command = MoveBridge(bridge.name, bridge.bridge_id, "following", accept_gaps=patterns)
+        return self._shown(await self._metadata.submit(command))
+
+    async def access(self, call: AdminRequest) -> SourceAccessInfo:
+        return SourceAccessInfo(**to_builtins(await self._service().access(call.body.properties)))
+
+    async def delete(self, call: AdminRequest) -> None:
+        bridge = self._named(call)
+        await self._metadata.submit(DeleteBridge(bridge.name, bridge.bridge_id))
+
+
+def routes(metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> list[Route]:
+    own, one = _BridgeHandlers(metadata, service, region), "/v1/bridges/{name}"
+    see = partial(Route, "GET", reach=Reach.OPERATOR, permission=Permission(Operation.DESCRIBE))
+
+    def change(operation: str) -> Callable[..., Route]:
+        return partial(
+            Route, reach=Reach.OPERATOR, permission=Permission(Operation.ALTER), response=BridgeInfo,
+            audited="bridge_change", target="bridge:{name}", concerns=own.realm_of,
+            facts=lambda call: {"operation": operation, **_facts(call)},
+        )  # fmt: skip
+
+    return [
+        see(
+            "/v1/bridges", handler=own.listing, response=Listing[BridgeInfo], query=PageQuery,
+            summary="The bridges into this cluster",
+        ),
+        see(
+            one, handler=own.status, response=BridgeStatusInfo, query=StatusQuery,
+            summary="A bridge with its lag and problems",
+        ),
+        change("create")(
+            "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
+            target="cluster", names=lambda call: f"bridge:{call.body.name}",
+            summary="Try a source, and create a bridge from it",
+        ),
+        change("export")(
+            "POST", "/v1/bridge-exports", handler=own.access, request=SourceAccessRequest,
+            response=SourceAccessInfo, target="cluster", concerns=None,
+            facts=lambda call: {
+                "operation": "export", "address": call.body.properties.get("bootstrap.servers", "")[:256],
+            },
+            summary="Read the ACLs and quotas of a source, for `rivven apply`",
+        ),
+        change("update")(
+            "PATCH", one, handler=own.update, request=BridgeUpdate,
+            summary="Replace a bridge's credentials or patterns",
+        ),
+        change("pause")("POST", f"{one}/pause", handler=partial(own.move, "paused"), summary="Stop copying"),
+        change("resume")(
+            "POST", f"{one}/resume", handler=own.resume, request=BridgeResumption, optional_body=True,
+            summary="Go on copying, and try stopped partitions again",
+        ),
+        change("promote")(
+            "POST", f"{one}/promote", handler=partial(own.move, "promoting"), request=BridgePromotion,
+            optional_body=True, status=202,
+            summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
+        ),
+        change("delete")(
+            "DELETE", one, handler=own.delete, response=None, status=204,
+            summary="Delete a bridge; its mirrors become ordinary topics",
+        ),
+    ]  # fmt: skip

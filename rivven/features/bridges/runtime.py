@@ -1,0 +1,142 @@
+"""The bridges of one node: it copies the partitions that it leads, and as the controller follows sources.
+
+`Broker` imports this with the first bridge.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from rivven.app.services import Services
+from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridges
+from rivven.errors import InvalidRequest
+from rivven.features.bridges.controller import BridgeFollower, BridgeParts
+from rivven.features.bridges.copy_audit import CopyAudit
+from rivven.features.bridges.credentials import opened_properties
+from rivven.features.bridges.mirroring import Mirroring
+from rivven.features.bridges.nodes import BridgeNodes
+from rivven.features.bridges.policy_sync import SourceLifts, agree, client_id
+from rivven.features.bridges.rule_check import RuleCheck
+from rivven.features.bridges.service import BridgeService
+from rivven.features.bridges.source import SourceCluster
+from rivven.protocol.namespaces import realm_of
+from rivven.rights.meters import Meter
+
+_LOOK_SECONDS: Final = 1.0
+
+
+class LiveBridges:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        audit = CopyAudit(s.trail, s.metrics.bridges)
+        mirroring = Mirroring(
+            s.metadata,
+            s.replicas,
+            s.client_workers,
+            s.tasks,
+            s.clock,
+            self._source_of,
+            self._full,
+            self._copied,
+            RuleCheck(s.metadata, s.client_workers, s.data_rules.own, s.data_rules.given),
+            audit.passed_gap,
+        )
+        self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
+        self._parts = BridgeParts(
+            s.metadata,
+            s.clock,
+            os.urandom,
+            self.nodes,
+            s.metrics.bridges,
+            audit,
+            self._source_of,
+            self._agree,
+        )
+        ports = [listener.info.advertised_port for listener in s.network.listeners]
+        self.service = BridgeService(
+            self._parts, s.bridge_secret.get, self._connect, self._check_regions, ports, s.data_rules.own
+        )
+        self._changed = asyncio.Event()
+        s.metadata.on_commit(self._committed)
+        mirroring.start()
+        s.tasks.spawn(audit.run(), "audit what bridges copy")
+        s.tasks.spawn(self._follow(), "follow the sources of bridges")
+
+    def _connect(self, properties: Mapping[str, str]) -> SourceCluster:
+        try:
+            return SourceCluster(properties, client_id(self._s.config.region), os.urandom, self._s.clock)
+        except ValueError as error:
+            raise InvalidRequest(f"the properties of the source: {error}") from None
+
+    async def _source_of(self, bridge: Bridge) -> SourceCluster:
+        return self._connect(opened_properties(bridge, await self._s.bridge_secret.get()))
+
+    def _meter(self, topic: str) -> Meter | None:
+        namespace = self._s.metadata.image.realms.namespaces.get(realm_of(topic))
+        return None if namespace is None else self._s.meters.get(namespace.number)
+
+    def _full(self, topic: str) -> str | None:
+        """Why a tenant's storage takes no more of a mirror."""
+        return None if (meter := self._meter(topic)) is None else meter.full
+
+    def _copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
+        self._parts.audit.copied(bridge, topic, index, first, end, size)
+        if bridge.realm and (meter := self._meter(topic)) is not None:
+            meter.measured = -1  # Its storage is measured again in the next round.
+
+    async def _agree(
+        self, source: SourceCluster, bridge: Bridge, topics: Mapping[str, str]
+    ) -> Mapping[str, str]:
+        s = self._s
+        return await agree(
+            source.send,
+            s.metadata,
+            s.regions,
+            bridge.name,
+            bridge.realm,
+            bridge.source_region or None,
+            topics,
+            SourceLifts(s.config.data_governance.protect_masks, partial(self._parts.audit.lifted, bridge)),
+        )
+
+    def _check_regions(self, bridge: Bridge, target_region: str, principal: str) -> None:
+        own = self._s.config.region
+        if target_region and target_region != own:
+            here = f"this cluster lies in {own}" if own else "this cluster has no cluster.region"
+            raise InvalidRequest(f"the target_region is {target_region}, but {here}")
+        if bridge.source_region:
+            self._s.regions.check(bridge.realm, bridge.source_region, f"bridge:{bridge.name}", principal)
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if any(isinstance(event, Bridge | BridgeDropped) for event in events):
+            self._parts.audit.flush()
+            self._changed.set()
+
+    async def _follow(self) -> None:
+        """Keep one follower for each bridge while this node is the controller."""
+        s = self._s
+        running: dict[str, tuple[Bridge, asyncio.Task[None]]] = {}
+        told: dict[UUID, set[str]] = {}
+        while True:
+            self._changed.clear()
+            every, member = s.metadata.image.of(Bridges).by_name, s.membership
+            leads = member is None or (member.controller == s.metadata.node_id and member.leased)
+            due = {name: each for name, each in every.items() if leads and each.state != "promoted"}
+            for name, (bridge, task) in list(running.items()):
+                if due.get(name) != bridge or task.done():
+                    running.pop(name)[1].cancel()
+                    if name not in due or due[name].bridge_id != bridge.bridge_id:
+                        del self.nodes.findings[name], told[bridge.bridge_id]
+            for name in due.keys() - running.keys():
+                follower = BridgeFollower(due[name], self._parts, told.setdefault(due[name].bridge_id, set()))
+                running[name] = due[name], s.tasks.spawn(follower.run(), f"follow the bridge {name}")
+            s.metrics.bridges.keep(due, every)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_LOOK_SECONDS):
+                    await self._changed.wait()

@@ -1,0 +1,285 @@
+"""What the routes of bridges need a source for: trying it before a change, and measuring the lag."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Final
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.api.cluster_ids import is_id_of
+from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge, ChangeBridge, CreateBridge
+from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
+from rivven.errors import InvalidRequest, RivvenError
+from rivven.features.bridges.access import SourceAccess, access_of
+from rivven.features.bridges.controller import BridgeParts
+from rivven.features.bridges.credentials import opened_properties, sealed_properties
+from rivven.features.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
+from rivven.features.bridges.promotion import Position, some_of
+from rivven.features.bridges.properties import source_settings
+from rivven.features.bridges.rule_check import Rules
+from rivven.features.bridges.source import SourceCluster
+from rivven.features.bridges.source_metadata import Survey
+
+_TRY_SECONDS: Final = 12.0
+"""A command waits 15 seconds for its answer."""
+
+_LOOK_SECONDS: Final = 5.0
+
+PROPERTY_CHARACTERS_MAX: Final = 512 << 10
+"""The properties of one source. A file with every public authority has 200 KB."""
+
+
+class MirrorStatus(Struct, frozen=True):
+    topic: str
+    partition: int
+    leader: int | None
+    end: int | None
+    source_end: int | None
+    lag: int | None
+    stopped: bool
+    problem: str
+    gaps: list[str]
+
+
+class BridgeStatus(Struct, frozen=True):
+    lag: int | None
+    problem: str
+    waiting: str
+    partitions: list[MirrorStatus]
+    topic_problems: dict[str, str]
+    group_problems: dict[str, str]
+    copied_groups: int
+
+
+class BridgeService:
+    """Any node serves these. They raise RivvenError."""
+
+    def __init__(
+        self,
+        parts: BridgeParts,
+        secret: Callable[[], Awaitable[bytes]],
+        connect: Callable[[Mapping[str, str]], SourceCluster],
+        check_regions: Callable[[Bridge, str, str], None],
+        ports: Collection[int],
+        own_rules: Callable[[str], Rules],
+    ) -> None:
+        self._parts, self._metadata = parts, parts.metadata
+        self._secret, self._connect, self._check_regions = secret, connect, check_regions
+        self._own_ports = {(self._metadata.node_id, port) for port in ports}
+        self._own_rules = own_rules
+
+    async def create(
+        self,
+        *,
+        name: str,
+        properties: Mapping[str, str],
+        topics: Sequence[str],
+        groups: Sequence[str],
+        into: str,
+        source_region: str,
+        target_region: str,
+        key_id: str,
+        validate_only: bool,
+        principal: str,
+    ) -> Bridge:
+        """The `note` of the answer is a warning, and is not stored."""
+        realm = f"{into}/default" if into and "/" not in into else into
+        address = properties.get("bootstrap.servers", "")
+        given = Bridge(
+            name,
+            UUID(bytes=self._parts.entropy(16), version=4),
+            address,
+            "",
+            {},
+            (*topics,),
+            (*groups,),
+            realm,
+            "",
+            source_region,
+            key_id,
+        )
+        asked: Bridge = await self._metadata.submit(CreateBridge(given, validate_only=True))
+        self._check_regions(asked, target_region, principal)
+        survey = await self._try(asked, properties)
+        asked = replace(asked, source_cluster=survey.cluster_id)
+        if not validate_only:
+            sealed = sealed_properties(
+                properties, asked.bridge_id, [await self._secret()], self._parts.entropy
+            )
+            asked = await self._metadata.submit(CreateBridge(replace(asked, sealed=sealed)))
+        notes = self._warnings(asked, survey.topics)
+        if not survey.topics:
+            notes.insert(0, "the login sees no topic that matches yet")
+        if source_settings(properties).fixed_token:
+            notes.append("the login's token is fixed, so the bridge waits from its expiry until an update")
+        return replace(asked, note="; ".join(notes))
+
+    def _warnings(self, bridge: Bridge, found: Collection[str]) -> list[str]:
+        """They are about the topics that were `found` at the source, and those that the patterns name."""
+        image = self._metadata.image
+        own = mirrored_topics(bridge, image)
+        names = {*found, *(each for each in bridge.topics if "*" not in each and is_wanted(bridge, each))}
+        taken = {each for each in names if bridge.prefix + each in image.topics and each not in own}
+        covered: dict[str, list[str]] = {}
+        for name in names - taken:
+            for rule in filter(can_hold_up, self._own_rules(bridge.prefix + name)):
+                covered.setdefault(rule.name, []).append(name)
+        notes = [f"these topics are here already, and are left alone: {some_of(taken)}"] if taken else []
+        if covered:
+            rules = some_of(f"{rule} ({some_of(topics, 3)})" for rule, topics in covered.items())
+            notes.append(
+                f"rules on write hold here: {rules}; a mirror {WAITS}; if the source masks with the same"
+                " rule, what it has stored before that rule may arrive as it is"
+            )
+        return notes
+
+    async def update(
+        self,
+        bridge: Bridge,
+        *,
+        properties: Mapping[str, str] | None,
+        topics: Sequence[str] | None,
+        groups: Sequence[str] | None,
+        key_id: str | None,
+        validate_only: bool,
+    ) -> Bridge:
+        if key_id is not None and properties is None:
+            raise InvalidRequest("a key_id names credentials, so it changes only with them")
+        change = ChangeBridge(
+            bridge.name,
+            bridge.bridge_id,
+            None if topics is None else tuple(topics),
+            None if groups is None else tuple(groups),
+            None if properties is None else properties.get("bootstrap.servers", ""),
+            key_id=key_id,
+        )
+        changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
+        found: Collection[str] = ()
+        if properties is None and topics is not None:
+            with suppress(RivvenError):  # Patterns can change while the source is down.
+                found = (await self._look(changed))[0].topics
+        if properties is not None:
+            found = (await self._try(changed, properties)).topics
+            change = replace(
+                change,
+                sealed=sealed_properties(
+                    properties, bridge.bridge_id, [await self._secret()], self._parts.entropy
+                ),
+            )
+        changed = changed if validate_only else await self._metadata.submit(change)
+        notes = [] if topics is None else self._warnings(changed, found)
+        return replace(changed, note="; ".join(notes)) if notes else changed
+
+    async def _look(self, bridge: Bridge) -> tuple[Survey, dict[Position, int]]:
+        """The source's topics and their ends."""
+        async with _within(_LOOK_SECONDS, bridge.address):
+            with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
+                survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
+                return survey, await survey.ends(survey.topics)
+
+    async def access(self, properties: Mapping[str, str]) -> SourceAccess:
+        """The ACLs and quotas of a source. It needs no bridge, so that denials can precede the mirrors."""
+        _check_size(properties)
+        async with _within(_TRY_SECONDS, properties.get("bootstrap.servers", "")):
+            with closing(self._connect(properties)) as source:
+                return await access_of(source)
+
+    async def _try(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
+        _check_size(properties)
+        if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
+            raise InvalidRequest(
+                "a bridge with a key_id is encrypted: its security.protocol is SSL or SASL_SSL"
+            )
+        async with _within(_TRY_SECONDS, bridge.address):
+            with closing(self._connect(properties)) as source:
+                survey = await Survey.of(source, bridge)
+                # A cluster that was restored or cloned from this one has the same id.
+                if (
+                    is_id_of(self._metadata.image.cluster_id, survey.cluster_id)
+                    and survey.ports & self._own_ports
+                ):
+                    raise InvalidRequest(
+                        "the source is this cluster itself; namespaces share topics by exports"
+                    )
+                await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
+                if denied := await survey.unreadable():
+                    raise InvalidRequest(
+                        f"the login may not read these topics at the source: {some_of(denied)}"
+                    )
+                await survey.read_settings()
+        if problems := [f"{name}: {each.problem}" for name, each in survey.topics.items() if each.problem]:
+            raise InvalidRequest(some_of(problems, 3))
+        return survey
+
+    async def status(self, bridge: Bridge, *, ask_source: bool = True) -> BridgeStatus:
+        """The source is asked first, so a lag of 0 says that all is here which it had before the call."""
+        if bridge.state == "promoted":
+            return BridgeStatus(0, "", "", [], {}, {}, 0)
+        survey, ends, problem = None, dict[Position, int](), ""
+        if ask_source and bridge.state in ("following", "paused"):  # A promotion asks often enough by itself.
+            try:
+                survey, ends = await self._look(bridge)
+            except RivvenError as error:
+                problem = error.message
+        reports, findings = await self._parts.nodes.gather(bridge)
+        image, rows, lags = self._metadata.image, [], list[int | None]()
+        topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)
+        for name in survey.topics.keys() - topics.keys() if survey else ():
+            if bridge.prefix + name in image.topics:
+                skipped[name] = NAME_TAKEN
+            else:
+                skipped.setdefault(name, "it is not a mirror yet")
+                lags.append(None)
+        for name, topic in sorted(topics.items()):
+            mirror, theirs = image.mirrors[topic.topic_id], survey and survey.topics.get(name)
+            ended = WHOLE_TOPIC in mirror.stopped
+            for index in range(max(topic.partitions, theirs.partitions if theirs and not ended else 0)):
+                leader, report = reports.get((name, index), (None, None))
+                end = None if report is None else report.end
+                source_end = None if ended else ends.get((name, index))
+                if survey is None and not problem and report and report.source_end >= 0:
+                    source_end = report.source_end
+                lag = None if end is None or source_end is None else max(0, source_end - end)
+                stop = mirror.stop_of(index)
+                if stop and not lag:  # A truncated source may have other records at these offsets.
+                    lag = None
+                text = stop or (report.problem if report else "no leader here has answered")
+                gaps = [gap.text for gap in mirror.gaps.get(index, ())]
+                gaps += ["it stays as it is, and is not copied any further"] * mirror.has_ended(index)
+                rows.append(MirrorStatus(name, index, leader, end, source_end, lag, bool(stop), text, gaps))
+                if not mirror.has_ended(index) and (
+                    theirs or not ended
+                ):  # A topic made anew is to be copied.
+                    lags.append(lag)
+        total = None if problem or None in lags else sum(filter(None, lags))
+        return BridgeStatus(
+            total,
+            problem or findings.problem,
+            findings.waiting,
+            rows,
+            skipped,
+            findings.groups,
+            findings.copied_groups,
+        )
+
+
+def _check_size(properties: Mapping[str, str]) -> None:
+    if sum(map(len, (*properties, *properties.values()))) > PROPERTY_CHARACTERS_MAX:
+        raise InvalidRequest(f"the properties of a source have at most {PROPERTY_CHARACTERS_MAX} characters")
+
+
+@asynccontextmanager
+async def _within(seconds: float, address: str) -> AsyncIterator[None]:
+    """Whatever the source answers is no fault of this broker, so it gets none of its codes."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise InvalidRequest(f"the source at {address} did not answer in {seconds:g} s") from None
+    except RivvenError as error:
+        raise InvalidRequest(error.message) from None

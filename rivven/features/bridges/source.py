@@ -1,0 +1,218 @@
+"""The source of a bridge: any cluster that speaks Kafka's protocol, asked as an ordinary client asks."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any
+
+from rivven.clock import Clock
+from rivven.config.values import Address
+from rivven.core.turns import pausing
+from rivven.errors import ErrorCode
+from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
+from rivven.features.bridges.login import log_in
+from rivven.features.bridges.properties import SourceSettings, source_settings
+from rivven.protocol.messages import ListOffsetsRequest, MetadataRequest, MetadataResponse
+from rivven.protocol.messages.group_admin import ListGroupsRequest, ListGroupsResponse
+from rivven.protocol.messages.offsets import OffsetFetchRequest
+from rivven.protocol.schema import Request
+from rivven.text import visible
+from rivven.tls.contexts import client_context, show_certificate
+
+LATEST, EARLIEST = -1, -2
+SOURCE_NODES_MAX = 1_000
+"""The nodes that a source may name. Each may cost a connection on every node here."""
+ADDRESSES_PER_TRY = 3
+"""A request to any node tries this many. The next one goes on with the others."""
+
+_PURGED_BY_STREAMS = ("-repartition", "-subscription-registration-topic", "-subscription-response-topic")
+"""The repartition topics of Kafka Streams end so. They begin with the id of the application and its group."""
+
+Place = tuple[str, int]
+"""A topic of the source and a partition of it."""
+
+
+class SourceCluster:
+    """Keeps a connection for each node that it has asked. All its requests only read, so it may repeat them.
+
+    It raises ValueError for unusable properties, and its methods raise SourceFailed.
+    """
+
+    def __init__(
+        self, properties: Mapping[str, str], client_id: str, entropy: Callable[[int], bytes], clock: Clock
+    ) -> None:
+        self.settings = source_settings(properties)
+        self.nodes: dict[int, Address] = {}
+        self._client_id = client_id
+        self._entropy = entropy
+        self._clock = clock
+        self._context: ssl.SSLContext | None = None
+        self._idle: dict[int | None, SourceConnection] = {}
+        self._failures = 0
+        self._closed = False
+
+    def close(self) -> None:
+        self._closed = True
+        while self._idle:
+            self._idle.popitem()[1].close()
+
+    async def connect(self, node: int | None = None) -> SourceConnection:
+        """A new connection that is logged in, and that the caller closes. Without a `node`, any will do."""
+        if node is not None:
+            if node not in self.nodes:
+                await self.metadata([])
+            if node not in self.nodes:
+                raise SourceFailed("address", f"node {node} of the source is down")
+            return await self._open(self.nodes[node])
+        addresses, failures = list(dict.fromkeys([*self.settings.servers, *self.nodes.values()])), []
+        for _ in addresses[:ADDRESSES_PER_TRY]:
+            try:
+                return await self._open(addresses[self._failures % len(addresses)])
+            except SourceFailed as error:
+                self._failures += 1
+                failures.append(error)
+        raise min(failures, key=lambda error: error.kind == "address")
+
+    async def _open(self, address: Address) -> SourceConnection:
+        if self.settings.tls and self._context is None:
+            self._context = await asyncio.to_thread(_context_of, self.settings)
+        connection = await SourceConnection.open(address, self._client_id, self._context)
+        try:
+            began = self._clock.monotonic()
+            if self.settings.mechanism and (
+                life_ms := await log_in(connection, self.settings, self._entropy)
+            ):
+                connection.ends_at = began + max(1, life_ms / 1000 * 0.8)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def usable(self, connection: SourceConnection) -> bool:
+        return not connection.closed and self._clock.monotonic() < connection.ends_at
+
+    async def send(self, request: Request, node: int | None = None, newest: int | None = None) -> Any:
+        """The answer in the highest version that both sides speak, and that is not above `newest`."""
+        if (connection := self._idle.pop(node, None)) is not None:
+            if self.usable(connection) and (node is None or self.nodes.get(node) == connection.address):
+                try:
+                    return await self._ask(connection, request, node, newest)
+                except SourceFailed as error:  # An idle connection is closed without notice.
+                    if error.kind != "address":
+                        raise
+            connection.close()
+        return await self._ask(await self.connect(node), request, node, newest)
+
+    async def _ask(
+        self, connection: SourceConnection, request: Request, node: int | None, newest: int | None
+    ) -> Any:
+        try:
+            return await connection.send(request, newest)
+        except SourceFailed:
+            self._failures += node is None
+            raise
+        finally:
+            if self._closed or connection.closed or self._idle.setdefault(node, connection) is not connection:
+                connection.close()
+
+    async def metadata(self, topics: Iterable[str] | None) -> MetadataResponse:
+        """Describe these topics, or all, and learn where the nodes are."""
+        asked = None if topics is None else [MetadataRequest.MetadataRequestTopic(name=t) for t in topics]
+        answer: MetadataResponse = await self.send(
+            MetadataRequest(topics=asked, allow_auto_topic_creation=False)
+        )
+        if len(answer.brokers) > SOURCE_NODES_MAX:
+            raise SourceFailed("protocol", f"the source names more than {SOURCE_NODES_MAX} nodes")
+        self.nodes = {node.node_id: Address(visible(node.host[:255]), node.port) for node in answer.brokers}
+        for gone in self._idle.keys() - self.nodes.keys() - {None}:
+            self._idle.pop(gone).close()
+        return answer
+
+    async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[Place, int]:
+        """The LATEST or EARLIEST offsets of the topics. Partitions that cannot say are missing."""
+        led: dict[int, dict[Place, int]] = {}
+        async for topic in pausing(described.topics):
+            async for each in pausing(topic.partitions, 1024):
+                if topic.name and each.leader_id in self.nodes:
+                    led.setdefault(each.leader_id, {})[topic.name, each.partition_index] = each.leader_epoch
+        found: dict[Place, int] = {}
+        asked = (self.offsets_at(node, epochs, timestamp) for node, epochs in led.items())
+        for answer in await asyncio.gather(*asked, return_exceptions=True):
+            if not isinstance(answer, BaseException):
+                found |= answer
+            elif not isinstance(answer, SourceFailed):
+                raise answer
+        return found
+
+    async def offsets_at(self, node: int, epochs: Mapping[Place, int], timestamp: int) -> dict[Place, int]:
+        """Like `offsets`, for the partitions that one node leads in these leader epochs."""
+        topics: dict[str, list[ListOffsetsRequest.ListOffsetsPartition]] = {}
+        for (name, index), epoch in epochs.items():
+            topics.setdefault(name, []).append(
+                ListOffsetsRequest.ListOffsetsPartition(
+                    partition_index=index, current_leader_epoch=epoch, timestamp=timestamp
+                )
+            )
+        asked = [ListOffsetsRequest.ListOffsetsTopic(name=name, partitions=of) for name, of in topics.items()]
+        answer = await self.send(ListOffsetsRequest(replica_id=-1, topics=asked, timeout_ms=10_000), node)
+        return {
+            (topic.name, each.partition_index): each.offset
+            async for topic in pausing(answer.topics)
+            async for each in pausing(topic.partitions, 1024)
+            if not each.error_code and each.offset >= 0 and (topic.name, each.partition_index) in epochs
+        }
+
+    async def groups_at(self, node: int) -> list[ListGroupsResponse.ListedGroup]:
+        """The groups that a node coordinates."""
+        listed: ListGroupsResponse = await self.send(ListGroupsRequest(), node)
+        if listed.error_code:
+            raise SourceFailed("protocol", error_name(listed.error_code))
+        return listed.groups
+
+    async def committed(self, node: int, group: str) -> tuple[dict[Place, tuple[int, str]], dict[str, int]]:
+        """A group's offsets with their metadata, and error codes by topic; the group's own is under ""."""
+        answer = await self.send(OffsetFetchRequest(group_id=group, topics=None), node, 7)
+        rows = [(each.name, row) for each in answer.topics for row in each.partitions]
+        codes = {"": answer.error_code} | {name: row.error_code for name, row in rows if row.error_code}
+        offsets = {
+            (name, row.partition_index): (row.committed_offset, row.metadata or "")
+            for name, row in rows
+            if row.committed_offset >= 0
+        }
+        return offsets, {
+            name: code for name, code in codes.items() if code not in (0, ErrorCode.GROUP_ID_NOT_FOUND)
+        }
+
+    async def streams_offsets(self, places: Collection[Place]) -> dict[Place, int]:
+        """For those that are repartition topics of Kafka Streams, what their application has committed."""
+        wanted = [place for place in places if place[0].endswith(_PURGED_BY_STREAMS)]
+        names, found = {name for name, _ in wanted}, dict[Place, int]()
+        for node in list(self.nodes) if wanted else ():
+            async for group in pausing(await self.groups_at(node), 256):
+                if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
+                    offsets, codes = await self.committed(node, group.group_id)
+                    if code := codes.get(""):
+                        raise SourceFailed("protocol", f"the source answers {error_name(code)} for a group")
+                    for place in (each for each in wanted if each[0] in own and each in offsets):
+                        found[place] = min(offsets[place][0], found.get(place, offsets[place][0]))
+        return found
+
+
+def _context_of(settings: SourceSettings) -> ssl.SSLContext:
+    """It runs on a thread, because the system's authorities are slow to load."""
+    name = "ssl.ca.pem"
+    try:
+        context = client_context(ca_pem=settings[name] or None)
+        context.check_hostname = settings["ssl.endpoint.identification.algorithm"].lower() != "none"
+        name = "ssl.cipher.suites"
+        if settings[name]:
+            context.set_ciphers(settings[name])
+        name = "ssl.certificate.pem or ssl.key.pem"
+        if key := settings["ssl.key.pem"]:
+            certificate = settings["ssl.certificate.pem"]
+            show_certificate(context, certificate.encode(), key.encode(), settings["ssl.key.password"])
+    except (OSError, ValueError, TypeError):  # TypeError: the text is not ASCII.
+        raise SourceFailed("trust", f"{name} of the source's properties cannot be used") from None
+    return context

@@ -1,0 +1,166 @@
+"""Asks a source for its topics, their settings and ends, and the offsets of its groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.mirrors.bridges import FOLLOWED_SETTINGS, Bridge
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.bridges.connection import error_name
+from rivven.features.bridges.plan import SourceTopic, is_wanted
+from rivven.features.bridges.promotion import Position
+from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
+from rivven.protocol.messages.configs import DescribeConfigsRequest
+from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from rivven.types import Operation, ResourceType
+
+_TOPICS_AT_ONCE: Final = 200
+_WITHOUT_MEMBERS: Final = ("", "Empty", "Dead")
+
+
+@dataclass
+class SourceGroups:
+    offsets: dict[str, dict[Position, tuple[int, str]]] = field(default_factory=dict)
+    """By group, the offsets in mirrored topics with their metadata."""
+    active: set[str] = field(default_factory=set)
+    """Those of `offsets` that have members at the source."""
+    left: set[str] = field(default_factory=set)
+    """Those that do not match, are share groups, or have offsets only in other topics."""
+    failure: str = ""
+    """Why some may be missing."""
+
+
+class Survey:
+    """What a source says at one moment. All methods raise RivvenError."""
+
+    def __init__(
+        self, source: SourceCluster, bridge: Bridge, answer: MetadataResponse, mirrored: Collection[str]
+    ):
+        self._source, self._bridge, self._answer = source, bridge, answer
+        self.cluster_id = answer.cluster_id or ""
+        self.ports = {(each.node_id, each.port) for each in answer.brokers}
+        self.topics = {
+            each.name: _topic(each)
+            for each in answer.topics
+            if each.name and not each.is_internal and (each.name in mirrored or is_wanted(bridge, each.name))
+        }
+
+    @classmethod
+    async def of(cls, source: SourceCluster, bridge: Bridge, mirrored: Collection[str] = ()) -> Survey:
+        made = cls(source, bridge, await source.metadata(None), mirrored)
+        if bridge.source_cluster not in ("", made.cluster_id):
+            reason = f"the source is cluster {made.cluster_id}, but the bridge copies {bridge.source_cluster}"
+            raise RivvenError(reason, ErrorCode.INCONSISTENT_CLUSTER_ID)
+        return made
+
+    @property
+    def all_topics(self) -> set[str]:
+        """Also those that do not match, but not the source's own."""
+        names = {each.name for each in self._answer.topics if each.name and not each.is_internal}
+        return names.difference(RESERVED_TOPICS)
+
+    async def read_settings(self) -> None:
+        """Complete `topics`."""
+        names = [name for name, topic in self.topics.items() if not topic.problem]
+        for start in range(0, len(names), _TOPICS_AT_ONCE):
+            resources = [
+                DescribeConfigsRequest.DescribeConfigsResource(
+                    resource_type=ResourceType.TOPIC,
+                    resource_name=name,
+                    configuration_keys=[*FOLLOWED_SETTINGS],
+                )
+                for name in names[start : start + _TOPICS_AT_ONCE]
+            ]
+            answer = await self._source.send(DescribeConfigsRequest(resources=resources))
+            results = {result.resource_name: result for result in answer.results}
+            for name in names[start : start + _TOPICS_AT_ONCE]:
+                code = results[name].error_code if name in results else ErrorCode.UNKNOWN_SERVER_ERROR
+                if code:
+                    problem = (
+                        f"the source does not show its settings ({error_name(code)}): allow DescribeConfigs"
+                    )
+                    self.topics[name] = replace(self.topics[name], problem=problem)
+                else:
+                    settings = {
+                        each.name: each.value for each in results[name].configs if each.value is not None
+                    }
+                    self.topics[name] = replace(self.topics[name], settings=settings)
+
+    async def unreadable(self) -> list[str]:
+        """The topics that match or are named in full, and that the login may not read."""
+        named = {pattern for pattern in self._bridge.topics if "*" not in pattern}
+        topics = [MetadataRequest.MetadataRequestTopic(name=name) for name in named | self.topics.keys()]
+        request = MetadataRequest(
+            topics=topics, allow_auto_topic_creation=False, include_topic_authorized_operations=True
+        )
+        return [
+            each.name or ""
+            for each in ((await self._source.send(request)).topics if topics else ())
+            if each.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            or (
+                each.topic_authorized_operations >= 0
+                and not each.topic_authorized_operations >> Operation.READ & 1
+            )
+        ]
+
+    async def ends(self, names: Collection[str]) -> dict[Position, int]:
+        """The high watermarks. A partition whose leader does not answer is missing."""
+        return await self._source.offsets(self._only(names), LATEST)
+
+    async def starts(self, names: Collection[str]) -> dict[Position, int]:
+        return await self._source.offsets(self._only(names), EARLIEST)
+
+    def positions(self, names: Iterable[str]) -> list[Position]:
+        known = (name for name in names if name in self.topics)
+        return [(name, index) for name in known for index in range(self.topics[name].partitions)]
+
+    def _only(self, names: Collection[str]) -> MetadataResponse:
+        topics = [each for each in self._answer.topics if each.name in names]
+        return MetadataResponse(brokers=self._answer.brokers, topics=topics)
+
+    async def groups(self, topics: Mapping[str, object]) -> SourceGroups:
+        """A node that fails does not keep the groups of the others from being copied."""
+        found = SourceGroups()
+
+        async def ask(node: int) -> None:
+            try:
+                await self._groups_at(node, topics, found)
+            except RivvenError as error:
+                if copies:
+                    found.failure = f"node {node} of the source does not tell its groups: {error.message}"
+
+        copies = bool(self._bridge.groups and topics)
+        if copies or self._bridge.state != "following":  # A promotion names the groups that it leaves behind.
+            await asyncio.gather(*(ask(broker.node_id) for broker in self._answer.brokers))
+        return found
+
+    async def _groups_at(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
+        for group in await self._source.groups_at(node):
+            name = group.group_id
+            if group.protocol_type == "share" or not self._bridge.takes_group(name):
+                found.left.add(name)
+                continue
+            every, codes = await self._source.committed(node, name)
+            if code := next((code for topic, code in codes.items() if not topic or topic in topics), 0):
+                found.failure = f"the source does not tell the offsets of {name}: {error_name(code)}"
+            elif offsets := {place: each for place, each in every.items() if place[0] in topics}:
+                found.offsets[name] = offsets
+                if group.group_state not in _WITHOUT_MEMBERS:
+                    found.active.add(name)
+            elif every:
+                found.left.add(name)
+
+
+def _topic(given: MetadataResponse.MetadataResponseTopic) -> SourceTopic:
+    problem = (
+        f"the source answers {error_name(given.error_code)}"
+        if given.error_code or not given.partitions
+        else ""
+    )
+    return SourceTopic(given.topic_id, len(given.partitions), problem=problem)

@@ -1,0 +1,1 @@
+"""Caches: compacted topics that HTTP clients read and write by key."""

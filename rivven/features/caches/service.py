@@ -1,0 +1,163 @@
+"""Gets and puts the entries of caches, by Kafka requests in the caller's name to the partition's leader."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from rivven.api.fetch import READ_COMMITTED
+from rivven.cluster.metadata.tenants.sharing import export_behind
+from rivven.cluster.metadata.topic_settings import running_config
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.features.caches.index import ttl_of
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.nodes import ConsoleNodes, FindCacheKey
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.protocol.namespaces import realm_of
+from rivven.records.batch import parse_header, read_records
+from rivven.records.cache_entries import TOPIC_PREFIX, cache_value, entry_batch, is_small, partition_of
+from rivven.rules.rule import MaskField, Validate
+
+if TYPE_CHECKING:
+    from rivven.features.data_rules.topic_rules import TopicRules
+
+TIMEOUT_MS = 8_000
+"""A put waits so long for the replicas, and any call for a leader."""
+
+_NO_LEADER = (
+    ErrorCode.NOT_LEADER_OR_FOLLOWER,
+    ErrorCode.LEADER_NOT_AVAILABLE,
+    ErrorCode.BROKER_NOT_AVAILABLE,
+    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,  # The leader may hear of a new cache later than this node.
+)
+_STATUS = {
+    ErrorCode.MESSAGE_TOO_LARGE: 413,
+    ErrorCode.RECORD_LIST_TOO_LARGE: 413,
+    ErrorCode.NOT_ENOUGH_REPLICAS: 503,
+    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: 503,
+} | dict.fromkeys(_NO_LEADER, 503)
+
+T = TypeVar("T")
+
+
+class CacheEntry:
+    """One key of one cache, for one request that has passed the gate."""
+
+    def __init__(
+        self,
+        kafka: Kafka,
+        nodes: ConsoleNodes,
+        call: AdminRequest,
+        key: bytes,
+        rules_of: Callable[[str], TopicRules | None],
+    ) -> None:
+        self._kafka, self._nodes, self._call, self._key = kafka, nodes, call, key
+        self._name = TOPIC_PREFIX + call.path["cache"]
+        self._stored = self._name if call.translation is None else call.translation.stored_topic(self._name)
+        if (topic := kafka.metadata.image.topics.get(self._stored)) is None:
+            raise UnknownTopicOrPartition("there is no such cache")
+        self._settings = topic.configs
+        self._partition = partition_of(key, topic.partitions)
+        self._rules = rules_of(self._stored)
+
+    async def get(self) -> bytes | None:
+        """The value that lives, if there is one."""
+        self._check_key_is_clear()
+        await self._check_key_is_kept(None)
+        return await self._at_leader(self._read)
+
+    async def put(self, value: bytes, ttl_ms: int | None) -> None:
+        """Return once the in-sync replicas have it."""
+        # The cache's own time holds without a header too, so a default that this node misses does no harm.
+        longest_ms = ttl_of(running_config(self._settings, {})) if "retention.ms" in self._settings else None
+        if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
+            raise InvalidRequest(f"ttl is at most the cache's own, {longest_ms} ms")
+        await self._check_key_is_kept(ttl_ms or longest_ms)
+        batch = entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms)
+        await self._at_leader(lambda leader: self._write(leader, batch))
+
+    async def delete(self) -> None:
+        await self._check_key_is_kept(None)
+        batch = entry_batch(self._key, None, self._call.now_ms, None)
+        await self._at_leader(lambda leader: self._write(leader, batch))
+
+    def _check_key_is_clear(self) -> None:
+        """A reader who sees keys as tokens must not test guesses, so it is refused before any look-up."""
+        call, rules = self._call, self._rules
+        if rules is None:
+            return
+        if call.owns(self._stored):
+            masks = rules.masks_for(call.access, audited=False)
+        else:
+            image = self._kafka.metadata.image
+            masks = rules.masks_through(export_behind(image, realm_of(call.prefix), self._stored))
+        for rule in masks:
+            if isinstance(rule.config, MaskField) and rule.config.key != "clear":
+                reason = f"the rule {rule.name} hides this cache's keys from you"
+                raise Problem(403, reason, error=ErrorCode.TOPIC_AUTHORIZATION_FAILED.name)
+
+    async def _check_key_is_kept(self, ttl_ms: int | None) -> None:
+        """An entry that is stored under another key would be missed, and an older one found instead."""
+        rules = self._rules
+        if rules is None or all(isinstance(rule.config, Validate) for rule in rules.on_write):
+            return
+        given = entry_batch(self._key, None, self._call.now_ms, ttl_ms)
+        stored = (await rules.trial_write(given)).batch or given
+        before, after = (list(read_records(batch, 0, parse_header(batch))) for batch in (given, stored))
+        if before != after:
+            reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"
+            raise Problem(409, reason, error=ErrorCode.POLICY_VIOLATION.name)
+
+    async def _at_leader(self, attempt: Callable[[int], Awaitable[T]]) -> T:
+        now = asyncio.get_running_loop().time
+        deadline = now() + TIMEOUT_MS / 1000
+        while True:
+            try:
+                return await attempt(self._kafka.leader(self._stored, self._partition))
+            except RivvenError as error:
+                if error.code not in _STATUS or self._stored not in self._kafka.metadata.image.topics:
+                    raise
+                if error.code not in _NO_LEADER or now() > deadline:
+                    raise Problem(_STATUS[error.code], error.message, error=error.code.name) from None
+            await asyncio.sleep(0.1)
+
+    async def _write(self, leader: int, batch: bytearray) -> None:
+        kind = m.ProduceRequest
+        partitions = [kind.PartitionProduceData(index=self._partition, records=bytes(batch))]
+        topics = [kind.TopicProduceData(name=self._name, partition_data=partitions)]
+        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
+        response: m.ProduceResponse = await self._kafka.send(self._call, ApiKey.PRODUCE, request, leader)
+        checked(response.responses[0].partition_responses[0])
+
+    async def _read(self, leader: int) -> bytes | None:
+        question = FindCacheKey(self._call.subject, self._stored, self._partition, self._key)
+        missed = -1
+        # Between the two steps, compaction may remove the record for a newer one.
+        while (offset := await self._nodes.ask(leader, question)) not in (-1, missed):
+            if (value := await self._value_at(leader, offset)) is not None:
+                return value
+            missed = offset
+        return None
+
+    async def _value_at(self, leader: int, offset: int) -> bytes | None:
+        kind = m.FetchRequest
+        asked = kind.FetchPartition(partition=self._partition, fetch_offset=offset, partition_max_bytes=1)
+        topics = [kind.FetchTopic(topic=self._name, partitions=[asked])]
+        request = kind(isolation_level=READ_COMMITTED, topics=topics)
+        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        entry = response.responses[0].partitions[0]
+        if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            return None
+        job = bytes(checked(entry).records or b""), offset, self._key
+        if not job[0] and response.throttle_time_ms:  # A namespace that is deep in debt gets no bytes.
+            retry = [("Retry-After", str(math.ceil(response.throttle_time_ms / 1000)))]
+            reason = "the quota consumer_byte_rate is used up for now"
+            raise Problem(429, reason, error=ErrorCode.THROTTLING_QUOTA_EXCEEDED.name, headers=retry)
+        if not job[0]:
+            raise RivvenError("the leader is catching up", ErrorCode.LEADER_NOT_AVAILABLE)
+        return cache_value(*job) if is_small(job[0]) else await self._nodes.workers.run("cache_value", *job)

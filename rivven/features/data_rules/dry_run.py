@@ -1,0 +1,211 @@
+"""Shows what rules would do to a few records. Nothing is stored, counted or changed.
+
+Stored records are fetched in the caller's name, under the rules in force. A trial therefore begins with what
+the caller may read anyway, and weaker rules cannot show more.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.data_rules import TopicCover
+from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
+from rivven.core.actions import WordError
+from rivven.features.data_rules.mask_review import MaskReview, RulesFor
+from rivven.features.data_rules.review import is_imported
+from rivven.features.data_rules.routes.models import (
+    RecordShown,
+    RulesTried,
+    TrialRecord,
+    TrialRequest,
+    WriteShown,
+)
+from rivven.features.data_rules.sample import RecordSample
+from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, stored_topic
+from rivven.log.workers import WorkerPool
+from rivven.records.batch import build_batch, parse_header, read_records
+from rivven.records.record import Record
+from rivven.rights.authorizer import Action
+from rivven.rights.explain import Explainer
+from rivven.rules.rule import DataRule
+from rivven.types import Operation, ResourceType
+
+
+class RuleTrial:
+    """One request. `explainer` is that of the caller's namespace."""
+
+    def __init__(
+        self,
+        kafka: Kafka,
+        workers: WorkerPool,
+        rules_for: RulesFor,
+        call: AdminRequest,
+        explainer: Explainer,
+    ) -> None:
+        self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
+        self._call, self._explainer = call, explainer
+        self._body: TrialRequest = call.body
+        self._stored = stored_topic(call, self._body.topic)
+        self._notes: list[str] = []
+
+    async def run(self, candidate: Sequence[DataRule] | None) -> RulesTried:
+        call, body = self._call, self._body
+        call.require(Operation.READ, ResourceType.TOPIC, self._stored)
+        if body.records is not None:  # Only who may write can try guesses against tokens.
+            call.require(Operation.WRITE, ResourceType.TOPIC, self._stored)
+        image = self._kafka.metadata.image
+        topic = image.topics.get(self._stored)
+        if topic is not None and topic.internal:
+            raise Problem(422, "no rule covers the broker's own topics")
+        if is_imported(call, self._stored):
+            return await self._of_import()
+        covering = in_force = image.rules_covering(self._stored)
+        inherited = () if topic is None else image.of(Inheritances).of(topic.topic_id).rules
+        if candidate is not None:
+            covering = joined(TopicCover(candidate).of(body.topic), inherited)
+        rules = self._rules_for(self._stored, covering)
+        masks = self._masks_of_reader(rules.masks)
+        if not covering:
+            self._notes.append(f"no rule covers the topic {body.topic}")
+        if inherited:
+            names = ", ".join(rule.name for rule in inherited)
+            self._notes.append(f"{body.topic} has inherited these rules through a bridge: {names}")
+        if rules.on_write and topic is not None and topic.topic_id in image.mirrors:
+            self._notes.append(f"{body.topic} is a mirror, so it takes producers only after its promotion")
+        given = [Record(0, call.now_ms, *each.parts()) for each in body.records or ()]
+        here = [replace(rule, topics=(body.topic,)) for rule in covering]
+        self._notes += await MaskReview(self._kafka, self._workers, call).warnings(here, given)
+        if body.records is None:
+            due = self._not_yet_applied(masks, in_force)
+            results = [await self._of_stored(rules, due, *each) for each in await self._newest()]
+        else:
+            results = [await self._of_given(rules, masks, each) for each in given]
+        return RulesTried(
+            rules=[rule.name for rule in covering],
+            masked_by=[rule.name for rule in masks],
+            records=results,
+            notes=self._notes,
+        )
+
+    async def _of_import(self) -> RulesTried:
+        """All readers of an import have the same masks, so the caller's fetch shows what any of them gets.
+
+        The answer names no rule, because those are another namespace's.
+        """
+        if self._body.records is not None:
+            raise Problem(422, "an imported topic takes no writes, so only its stored records can be tried")
+        self._masks_of_reader(())  # It notes a reader who may not read at all.
+        self._notes.append(
+            f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
+        )
+        records = [
+            TrialRecord(partition=partition, offset=record.offset, seen=_shown(record))
+            for partition, record in await self._newest()
+        ]
+        return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
+
+    def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
+        """Without a reader, nobody's right lifts any."""
+        if (member := self._body.as_) is None:
+            return masks
+
+        def may(operation: Operation, kind: ResourceType, name: str) -> bool:
+            try:
+                return self._explainer.holds(member, Action(operation, kind, name)).allowed
+            except WordError as error:
+                raise Problem(422, str(error)) from None
+
+        if not may(Operation.READ, ResourceType.TOPIC, self._body.topic):
+            self._notes.append(
+                f"{member} may not read this topic at all; this is what it would see if it might"
+            )
+        return tuple(rule for rule in masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name))
+
+    def _not_yet_applied(
+        self, masks: tuple[DataRule, ...], in_force: Sequence[DataRule]
+    ) -> tuple[DataRule, ...]:
+        """The caller's fetch applies the caller's masks. A second pass would make tokens of their tokens."""
+        own = self._rules_for(self._stored, in_force).masks_for(self._call.access, audited=False)
+        self._notes += [
+            f"you may not unmask {each.name}, so the records were masked by it first" for each in own
+        ]
+        applied = {rule.name: rule.config for rule in own}
+        return tuple(rule for rule in masks if applied.get(rule.name) != rule.config)
+
+    async def _of_stored(
+        self, rules: TopicRules, masks: tuple[DataRule, ...], partition: int, record: Record
+    ) -> TrialRecord:
+        """Rules on write do not reach what is stored, so the reader's view is made without them."""
+        result = await _read(rules, masks, record)
+        result.partition, result.offset = partition, record.offset
+        result.on_write = (await _written(rules, record))[0]
+        return result
+
+    async def _of_given(self, rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
+        shown, stored = await _written(rules, record)
+        result = TrialRecord(seen=None) if stored is None else await _read(rules, masks, stored)
+        result.on_write = shown
+        return result
+
+    async def _newest(self) -> list[tuple[int, Record]]:
+        sample = RecordSample(self._kafka, self._workers, self._call, self._body.topic)
+        found = await sample.newest(self._body.limit)
+        self._notes += sample.notes
+        return found
+
+
+async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None, Record | None]:
+    """What a write of the record would lead to, and what it would store."""
+    if not rules.on_write:
+        return None, record
+    written = await rules.trial_write(_batch_of(record))
+    stored = None if written.refusals else record if written.batch is None else _record_in(written.batch)
+    warnings = [each.message for each in written.warnings]
+    warnings += [
+        f"rule {each.rule}: {each.pattern} in {each.field} ({each.action})" for each in written.findings
+    ]
+    refused = written.refusals[0].message if written.refusals else None
+    masked = written.batch is not None
+    return WriteShown(refused=refused, warnings=warnings, masked=masked, stored=_shown(stored)), stored
+
+
+async def _read(rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
+    if not masks:
+        return TrialRecord(seen=_shown(record))
+    masked, withheld = await rules.mask(masks, _batch_of(record))
+    return TrialRecord(seen=_shown(_record_in(masked)), withheld_by=next(iter(withheld), None))
+
+
+def _batch_of(record: Record) -> bytes:
+    return bytes(build_batch([record._replace(offset=0)]))
+
+
+def _record_in(batch: bytes) -> Record | None:
+    return next(iter(read_records(batch, 0, parse_header(batch))), None)
+
+
+def _shown(record: Record | None) -> RecordShown | None:
+    if record is None:
+        return None
+    headers = [{"name": name, **_text("value", value)} for name, value in record.headers]
+    return RecordShown.model_validate(
+        {**_text("key", record.key), **_text("value", record.value), "headers": headers}
+    )
+
+
+def _text(name: str, data: bytes | None) -> dict[str, str | None]:
+    """Under `name`, or under `name_base64` if it is not UTF-8 or begins with a schema's id."""
+    if data is None:
+        return {name: None}
+    try:
+        if data[:1] not in (b"\0", b"\1"):
+            return {name: data.decode()}
+    except UnicodeDecodeError:
+        pass
+    return {f"{name}_base64": base64.b64encode(data).decode()}

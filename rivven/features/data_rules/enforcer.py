@@ -1,0 +1,218 @@
+"""Runs the engine: on the event loop for small uncompressed batches, and else in worker processes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from importlib import import_module
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.plans import LIGHT_BYTES, TopicPlan, needs_tokens, subjects_of
+from rivven.features.data_rules.reports import Reports
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.log.workers import WorkerPool
+from rivven.protocol.namespaces import prefix_of
+from rivven.protocol.primitives import Buffer
+from rivven.records.batch import iterate_batches, parse_header
+from rivven.rules.rule import DataRule
+
+if TYPE_CHECKING:
+    from rivven.features.data_rules.jobs import PlanRunner, Supply
+
+_log = logging.getLogger("rivven.rules")
+
+PLANS_MAX: Final = 1_024
+"""One plan serves the writers of a topic, or its readers with the same masks."""
+
+SHAPES_BYTES_MAX: Final = 32 << 20
+
+SUPPLY_BYTES_MAX: Final = 2 << 20
+"""The shapes that go to a worker with one job."""
+
+PREPARE_SECONDS_MAX: Final = 10.0
+"""One call spends so long on shapes, or waits so long for the quorum. The next call has what it has made."""
+
+UNKNOWN_IDS_MAX: Final = 256
+"""Each few unknown ids cost another attempt, so a read that meets more masks only its first batch."""
+
+LOOP_BYTES_MAX: Final = 32 << 10
+LOOP_SECONDS_MAX: Final = 0.01
+"""A plan that took this much processor time on the loop runs in workers from then on."""
+
+_COMPLAINT_SECONDS: Final = 60
+_DATA_FAULTS: Final = (ErrorCode.CORRUPT_MESSAGE, ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE)
+
+
+class _Prepared:
+    """A plan, and its engine on the event loop if it has one."""
+
+    def __init__(self, plan: TopicPlan) -> None:
+        self.plan = plan
+        self.runner: PlanRunner | None = None
+        self.loop_bytes = 0
+        self.shape_bytes = 0
+        self.tried = not plan.light
+
+
+class Enforcer:
+    """Belongs to the event loop."""
+
+    def __init__(
+        self, metadata: MetadataService, workers: WorkerPool, secret: AgreedSecret, reports: Reports
+    ) -> None:
+        self.reports = reports
+        self._metadata = metadata
+        self._workers = workers
+        self._secret = secret
+        self._catch_up = CatchUp(metadata)
+        self._numbers = count()
+        self._plans: dict[tuple[object, ...], _Prepared] = {}
+        self._shapes: dict[str, bytes] = {}
+        """By namespace and digest, because a bridge's source may lie about a digest. In both caches, what was
+        used last is the last."""
+        self._shapes_bytes = 0
+        self._preparing = asyncio.Lock()
+        self._quiet_until = 0.0
+
+    async def apply(self, topic: str, rules: tuple[DataRule, ...], work: str, data: Buffer) -> Any:
+        """The result of `PlanRunner.run`. What is not the data's fault raises an error that clients retry."""
+        try:
+            prepared = await self._prepared(topic, rules)
+            result, unknown = await self._run(topic, prepared, work, data)
+            # This node may not have heard of a schema yet, or of a subject's new version.
+            if unknown or (work != "scan" and result[1]) or (work == "write" and result[2]):
+                await self._catch_up.wait(PREPARE_SECONDS_MAX)
+                this_turn().again()
+                if (newer := await self._prepared(topic, rules)).plan.stamp != prepared.plan.stamp:
+                    result, _ = await self._run(topic, newer, work, data)
+        except TimeoutError:
+            raise self._unavailable(topic, "the schemas or the secret did not come in time") from None
+        except RivvenError as error:
+            if error.code in _DATA_FAULTS:
+                raise
+            raise self._unavailable(topic, error.message) from None
+        return result
+
+    def _unavailable(self, topic: str, reason: str) -> RivvenError:
+        """Every client retries this code, for Produce, Fetch and ShareFetch alike."""
+        if (now := asyncio.get_running_loop().time()) >= self._quiet_until:
+            self._quiet_until = now + _COMPLAINT_SECONDS
+            _log.warning("the rules of %s cannot be applied, so its clients must retry: %s", topic, reason)
+        return RivvenError(
+            f"the rules on data cannot be applied now: {reason}", ErrorCode.KAFKA_STORAGE_ERROR
+        )
+
+    async def _prepared(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
+        secret = b""
+        if any(map(needs_tokens, rules)) and not (secret := self._secret.ready):
+            async with asyncio.timeout(PREPARE_SECONDS_MAX):
+                secret = await self._secret.get()
+        # A plan keeps its rules alive, so no other rule gets their ids.
+        image, key = self._metadata.image, (topic, *map(id, rules))
+        found = self._plans.pop(key, None)
+        if found is None or found.plan.stamp != (subjects_of(image, topic).version, secret):
+            found = _Prepared(TopicPlan(next(self._numbers), image, topic, rules, secret))
+            if len(self._plans) >= PLANS_MAX:
+                del self._plans[next(iter(self._plans))]
+        self._plans[key] = found
+        return found
+
+    async def _run(self, topic: str, prepared: _Prepared, work: str, data: Buffer) -> tuple[Any, bool]:
+        """The result, and whether a record names a schema that this node does not know."""
+        plan, turn, now = prepared.plan, this_turn(), asyncio.get_running_loop().time
+        deadline = now() + PREPARE_SECONDS_MAX
+        on_loop = work != "scan" and _is_small(data)
+        if on_loop and not prepared.tried:
+            await self._make_runner(prepared, work)
+        supplies: list[Supply] = []
+        unknown: list[Supply] = []
+        while True:
+            if turn.over():
+                await turn.next()
+            if on_loop:
+                state, value = self._on_loop(prepared, supplies + unknown, work, data)
+                on_loop = state != "heavy"
+            if not on_loop:
+                job = plan.number, plan.encoded, supplies + unknown, work, data
+                state, value = await self._workers.run("apply_rules", *job)
+                turn.again()
+            if state == "done":
+                return value, bool(unknown)
+            supplies = await self._supplies(topic, plan, value, unknown, deadline)
+            if work.startswith("read") and len(unknown) > UNKNOWN_IDS_MAX:
+                data = data[: parse_header(data).size_bytes]
+            if now() > deadline + PREPARE_SECONDS_MAX:
+                raise TimeoutError
+
+    async def _make_runner(self, prepared: _Prepared, work: str) -> None:
+        """The engine is imported, and its patterns are compiled, on a thread."""
+
+        def make() -> tuple[PlanRunner, int]:
+            jobs = import_module("rivven.features.data_rules.jobs")
+            runner = jobs.PlanRunner(prepared.plan.encoded)
+            runner.warm_up(work)
+            return runner, jobs.LOOP_BYTES
+
+        prepared.tried = True
+        async with self._preparing:
+            prepared.runner, prepared.loop_bytes = await asyncio.to_thread(make)
+        this_turn().again()
+
+    def _on_loop(
+        self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
+    ) -> tuple[str, Any]:
+        prepared.shape_bytes += sum(len(shape or b"") for _, _, shape, _ in supplies)
+        if prepared.shape_bytes > LIGHT_BYTES:
+            prepared.runner = None
+        runner = prepared.runner
+        if runner is None or len(data) > prepared.loop_bytes:
+            return "heavy", None
+        began = time.thread_time()
+        prepared.runner = None  # After an error its state is unknown.
+        outcome = runner.run(supplies, work, data, prepared.loop_bytes)
+        if time.thread_time() - began < LOOP_SECONDS_MAX:
+            prepared.runner = runner
+        return outcome
+
+    async def _supplies(
+        self, topic: str, plan: TopicPlan, lacking: list[int | bytes], unknown: list[Supply], deadline: float
+    ) -> list[Supply]:
+        """The shapes for the next attempt. The schemas that do not exist are added to `unknown`."""
+        supplies: list[Supply] = []
+        size, turn = 0, this_turn()
+        for asked in lacking:
+            registry = subjects_of(self._metadata.image, topic)
+            if (schema := plan.schema(registry, asked)) is None:
+                unknown.append((asked, -1, None, ()))
+            elif size < SUPPLY_BYTES_MAX:
+                relatives = tuple(plan.relatives(registry, schema))
+                key = prefix_of(topic) + schema.digest
+                if (shape := self._shapes.get(key)) is None:
+                    if asyncio.get_running_loop().time() > deadline:
+                        break
+                    source = tuple(registry.source(schema))
+                    shape = await self._workers.run("schema_shape", source, schema.metadata)
+                    turn.again()
+                self._keep(key, shape)
+                supplies.append((asked, schema.id, shape, relatives))
+                size += len(shape)
+            if turn.over():
+                await turn.next()
+        return supplies
+
+    def _keep(self, key: str, shape: bytes) -> None:
+        self._shapes_bytes += len(shape) - len(self._shapes.pop(key, b""))
+        self._shapes[key] = shape
+        while self._shapes_bytes > SHAPES_BYTES_MAX:
+            self._shapes_bytes -= len(self._shapes.pop(next(iter(self._shapes))))
+
+
+def _is_small(data: Buffer) -> bool:
+    return len(data) <= LOOP_BYTES_MAX and not any(header.codec for _, header in iterate_batches(data))

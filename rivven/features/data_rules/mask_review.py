@@ -1,0 +1,337 @@
+"""Warns of the fields and tags of masks that match nothing in their topics' schemas and newest records.
+
+It uses only the topics and schemas that the caller may describe, and the records that it may read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from msgspec import msgpack
+
+from rivven.cluster.metadata.data_rules import TopicCover
+from rivven.cluster.metadata.registry.records import StoredSchema, in_context
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.core.turns import this_turn
+from rivven.errors import InvalidRequest, RivvenError
+from rivven.features.data_rules.plans import TopicPlan
+from rivven.features.data_rules.sample import RecordSample
+from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.features.registry.view import RegistryView
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, stored_topic
+from rivven.log.workers import WorkerPool
+from rivven.records.batch import build_batch
+from rivven.records.record import Record
+from rivven.rules.catalog import id_size, named_schema
+from rivven.rules.comparison import Comparison, MaskVerdict, Miss
+from rivven.rules.rule import DataRule, MaskField
+from rivven.types import WILDCARD, Operation, ResourceType
+
+RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
+
+TOPICS_MAX: Final = 100
+"""The topics that one review compares with their masks. Those that a rule names in full come first."""
+
+SECONDS_MAX: Final = 10.0
+"""A mask must not wait longer for its review, whatever node is away."""
+
+SAMPLE_RECORDS: Final = 100
+SCHEMAS_BYTES_MAX: Final = 8 << 20
+
+_WARNINGS_OF_A_RULE_MAX: Final = 20
+_SKIPPED_MAX: Final = 3
+_ENDED: Final = f"a review ends after {TOPICS_MAX} topics or {SECONDS_MAX:g} seconds; use `rules test`"
+_OVERRULED: Final = (
+    "an entry of mask_patterns does not apply: it reaches its field by a dotted path, metadata.tags or an "
+    "old name, and the rule also masks that field in another way; name the field by a pointer"
+)
+_VALUE_ID: Final = "__value_schema_id"
+_SAID: Final = {
+    "field": "the field {} selects nothing",
+    "tag": "the tag {} selects nothing",
+    "except": "except names {}, which matches nothing",
+}
+
+
+class _Result(NamedTuple):
+    topic: str
+    basis: str
+    """What the mask was compared with. It is empty for a topic without schemas and records."""
+    verdict: MaskVerdict
+    failure: str = ""
+    """Says that the mask withholds or refuses sampled records, and why."""
+
+
+class MaskReview:
+    """One request. With `rules_for`, it also warns of sampled records that a mask would withhold."""
+
+    def __init__(
+        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, rules_for: RulesFor | None = None
+    ) -> None:
+        self._kafka, self._workers, self._call, self._rules_for = kafka, workers, call, rules_for
+        self._view = RegistryView(call, kafka.metadata)
+        self._record_subjects: dict[str, list[str]] = {}
+        """The subjects of TopicRecordNameStrategy, by their topic."""
+
+    async def warnings(self, rules: Sequence[DataRule], given: Sequence[Record] = ()) -> list[str]:
+        """`given` are records that count beside the stored ones."""
+        # A mirror's own and inherited rules may have one name.
+        reviews = {id(rule): _MaskFindings(rule) for rule in rules if _names_fields(rule)}
+        masks = [review.rule for review in reviews.values()]
+        cover, clock = TopicCover(masks), asyncio.get_running_loop().time
+        topics, deadline = (
+            await self._topics(masks, cover, bool(given)) if masks else [],
+            clock() + SECONDS_MAX,
+        )
+        async for some in this_turn().slices(enumerate(topics), 50):
+            for place, topic in some:
+                covering, reason = cover.of(topic), _ENDED
+                try:
+                    if place < TOPICS_MAX and clock() < deadline:
+                        async with asyncio.timeout_at(deadline):
+                            results = await self._compare(topic, covering, given)
+                        for rule, result in zip(covering, results, strict=True):
+                            reviews[id(rule)].results.append(result)
+                        continue
+                except TimeoutError:
+                    pass
+                except RivvenError as error:
+                    reason = error.message
+                for rule in covering:
+                    reviews[id(rule)].skip(topic, reason)
+        return [
+            f"rule {review.rule.name}: {warning}"
+            async for some in this_turn().slices(reviews.values(), 10)
+            for review in some
+            for warning in islice(review.warnings(), _WARNINGS_OF_A_RULE_MAX)
+        ]
+
+    async def _topics(self, masks: Sequence[DataRule], cover: TopicCover, has_records: bool) -> list[str]:
+        """Also those that have only a subject so far."""
+        call, image = self._call, self._kafka.metadata.image
+        names = dict.fromkeys(topic for rule in masks for topic in rule.topics)
+        subjects: set[str] = set()
+        async for some in this_turn().slices(list(self._view.own.subjects)):
+            for subject in some:
+                topic, _, part = subject.rpartition("-")
+                if topic and part != "key" and not subject.startswith(":"):
+                    subjects.add(topic)
+                    if part != "value":
+                        self._record_subjects.setdefault(topic, []).append(subject)
+        if any(name.endswith(WILDCARD) for name in names):
+            existing = {topic.name for topic in await self._kafka.visible_topics(call)}
+            names |= dict.fromkeys(sorted(existing | subjects))
+        found = []
+        async for some in this_turn().slices([name for name in names if not name.endswith(WILDCARD)], 50):
+            for name in some:
+                stored, covering = stored_topic(call, name), cover.of(name)
+                imported = call.translation is not None and stored in call.translation.aliases
+                known = stored in image.topics or name in subjects or any(_mask(r).subjects for r in covering)
+                if covering and (known or has_records) and not imported and name not in RESERVED_TOPICS:
+                    found += [name] if self._may(Operation.DESCRIBE, name) else []
+        return found
+
+    def _may(self, operation: Operation, topic: str) -> bool:
+        return self._call.access.sees(operation, ResourceType.TOPIC, stored_topic(self._call, topic))
+
+    async def _compare(self, topic: str, rules: Sequence[DataRule], given: Sequence[Record]) -> list[_Result]:
+        """Reads records only if the schemas leave a doubt or a mask may withhold some. Raises RivvenError."""
+        results = await self._compared(topic, rules, given)
+        doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
+        exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
+        if not exists or not (doubt or self._may_withhold(topic, rules)):
+            return results
+        sample, records = RecordSample(self._kafka, self._workers, self._call, topic), []
+        try:
+            if not self._may(Operation.READ, topic):
+                raise InvalidRequest("it has no schema, and you may not read its records")
+            records = [record for _, record in await sample.newest(SAMPLE_RECORDS, spread=True)]
+            if sample.notes and not records:
+                raise InvalidRequest(sample.notes[0])
+        except RivvenError:
+            if doubt and not any(each.basis for each in results):
+                raise
+        if doubt and records:
+            results = await self._compared(topic, rules, [*given, *records])
+        failures = await self._failures(topic, rules, records)
+        return [
+            each._replace(failure=failures.get(rule.name, ""))
+            for rule, each in zip(rules, results, strict=True)
+        ]
+
+    def _may_withhold(self, topic: str, rules: Sequence[DataRule]) -> bool:
+        """`tags` takes only schemas of the rule's subjects, and not every type of a key has tokens."""
+        masks = [_mask(rule) for rule in rules]
+        subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
+        typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
+        return self._rules_for is not None and (typed or any(mask.tags for mask in masks))
+
+    async def _failures(self, topic: str, rules: Sequence[DataRule], records: list[Record]) -> dict[str, str]:
+        """By rule, a warning if the engine withholds or refuses any of the records. Raises RivvenError."""
+        if self._rules_for is None or not records:
+            return {}
+        engine = self._rules_for(stored_topic(self._call, topic), rules)
+        batch = bytes(build_batch([each._replace(offset=at) for at, each in enumerate(records)]))
+        withheld = (await engine.trial_read(engine.masks, batch)).reasons if engine.masks else []
+        refused = (await engine.trial_write(batch)).refusals if engine.on_write else []
+        return {
+            each.rule: f"it {verb} the newest records of {topic}; {each.field}: {each.problem}"
+            for verb, reasons in (("withholds some of", withheld), ("refuses writes like some of", refused))
+            for each in reasons
+        }
+
+    async def _compared(
+        self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
+    ) -> list[_Result]:
+        registry = self._view.own
+        plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
+        comparison, has_schema = Comparison(), []
+        for config in map(_mask, rules):
+            subjects = [f"{topic}-value", f"{topic}-key", *config.subjects]
+            ids = {name: registry.ids_of(in_context("", name)) for name in subjects}
+            if not all(map(self._view.sees, config.subjects)):
+                raise InvalidRequest("you may not describe all subjects of its masks")
+            has_schema.append(any(each for name, each in ids.items() if not name.endswith("-key")))
+            used = (each for name, each in ids.items() if config.key != "clear" or not name.endswith("-key"))
+            comparison.newest += [each.id for name in subjects for each in registry.live(name)[-1:]]
+            comparison.masks.append((config, tuple(sorted(set[int]().union(*used)))))
+        named = [subject for subject in self._record_subjects.get(topic, ()) if self._view.sees(subject)]
+        others = {each for subject in named for each in registry.ids_of(subject)}
+        for record in records:
+            asked, payload = _framing(record)
+            schema = None if asked is None else plan.schema(registry, asked)
+            if payload is not None and (asked is None or schema is not None):
+                comparison.samples.append((-1 if schema is None else schema.id, payload))
+                others |= set() if schema is None else {schema.id}
+        await self._add_schemas(comparison, plan, others)
+        answer = await self._workers.run("unmatched_in_topic", msgpack.encode(comparison))
+        this_turn().again()
+        sampled = f"{len(comparison.samples)} sampled record{'s' * (len(comparison.samples) != 1)}"
+        bases = (
+            " and ".join(["the schemas"] * bool(own or others) + [sampled] * bool(comparison.samples))
+            for own in has_schema
+        )
+        return [
+            _Result(topic, *each)
+            for each in zip(bases, msgpack.decode(answer, type=list[MaskVerdict]), strict=True)
+        ]
+
+    async def _add_schemas(self, comparison: Comparison, plan: TopicPlan, others: set[int]) -> None:
+        """The masks' own schemas, `others`, and the relatives of both. Raises RivvenError."""
+        registry, size = self._view.own, 0
+        own = {each for _, ids in comparison.masks for each in ids}
+        first, siblings, referenced = sorted(own | others), set(others), set[int]()
+
+        async def add(schema_id: int) -> StoredSchema | None:
+            nonlocal size
+            schema = plan.schema(registry, schema_id)
+            if schema is None or not await self._view.reaches(registry.uses(schema)):
+                return None
+            source = registry.source(schema)
+            comparison.schemas[schema_id] = (source.type, source.text, source.references), schema.metadata
+            size += len(source.text) + len(schema.metadata) + sum(len(text) for _, text in source.references)
+            if size > SCHEMAS_BYTES_MAX:
+                raise InvalidRequest(f"its schemas have more than {SCHEMAS_BYTES_MAX >> 20} MiB")
+            return schema
+
+        async for some in this_turn().slices(first, 5):
+            for schema_id in some:
+                if (schema := await add(schema_id)) is None:
+                    raise InvalidRequest("you may not describe all of its schemas")
+                if schema_id not in own:
+                    uses = registry.uses(schema)
+                    comparison.newest += [each.id for use in uses for each in registry.live(use.subject)[-1:]]
+                relatives = plan.relatives(registry, schema)
+                siblings.update(relatives.siblings)
+                referenced.update(relatives.referenced)
+        async for some in this_turn().slices(sorted((siblings | referenced) - {*first}), 5):
+            for schema_id in some:
+                await add(schema_id)
+        comparison.others = sorted(siblings & comparison.schemas.keys())
+        comparison.referenced = sorted(referenced & comparison.schemas.keys())
+
+
+def _names_fields(rule: DataRule) -> bool:
+    config = rule.config
+    return isinstance(config, MaskField) and bool(config.fields or config.tags or config.except_)
+
+
+def _mask(rule: DataRule) -> MaskField:
+    assert isinstance(rule.config, MaskField)
+    return rule.config
+
+
+def _framing(record: Record) -> tuple[int | bytes | None, bytes | None]:
+    """The id or GUID of a value's schema, if it names one, and all that follows it."""
+    if record.value is None:
+        return None, None
+    data = (dict(record.headers).get(_VALUE_ID) or b"") + record.value
+    size = id_size(data, 0, len(data))
+    return named_schema(data, 0, size) if size else None, data[size:]
+
+
+class _MaskFindings:
+    """What the topics of one mask have shown."""
+
+    def __init__(self, rule: DataRule) -> None:
+        self.rule = rule
+        self.results: list[_Result] = []
+        self._skipped: dict[str, str] = {}
+
+    def skip(self, topic: str, reason: str) -> None:
+        if len(self._skipped) < _SKIPPED_MAX:
+            self._skipped[topic] = reason
+
+    def warnings(self) -> Iterator[str]:
+        """A rule may list the fields of several topics, so an entry need not match in each of them."""
+        misses: dict[tuple[str, str], list[tuple[_Result, Miss]]] = {}
+        for result in self.results:
+            for miss in result.verdict.misses:
+                misses.setdefault((miss.kind, miss.entry), []).append((result, miss))
+        unproven = not self.results
+        for (kind, _), missed in misses.items():
+            # Without a schema, a tag certainly selects nothing. A field may come with the first record.
+            certain = [each for each in missed if each[0].basis or kind == "tag"]
+            if len(missed) == len(self.results):
+                unproven = True
+                if certain:
+                    yield _warning(*max(certain, key=lambda each: each[1].likeness), len(certain) - 1)
+                continue
+            for result, miss in certain:
+                if miss.close or (result.topic in self.rule.topics and not result.verdict.selects):
+                    yield _warning(result, miss, 0)
+        for result in self.results:
+            if result.failure:
+                yield result.failure
+            for miss in result.verdict.outdated:
+                yield (
+                    f"the field {miss.entry[:200]} is only in older schemas of {result.topic}; "
+                    f"the newest has {miss.nearest}, which is not masked"
+                )
+        for topic, reason in self._skipped.items():
+            if unproven or topic in self.rule.topics:
+                yield f"its fields were not compared with {topic}: {reason}"
+        if any(result.verdict.overruled for result in self.results):
+            yield _OVERRULED
+
+
+def _warning(result: _Result, miss: Miss, more: int) -> str:
+    said = _SAID[miss.kind].format(miss.entry[:200])
+    where = f"{result.basis} of {result.topic}" if result.basis else result.topic
+    text = f"{said} in {where}" + (f", nor in {more} other topic{'s' * (more > 1)}" if more else "")
+    if miss.kind == "except" and miss.nearest == miss.entry:
+        return f"{text}; except does not reach into JSON inside a text, so that text is masked as a whole"
+    if miss.kind != "tag":
+        return text + (f"; the nearest name is {miss.nearest}" if miss.nearest else "")
+    if miss.nearest == miss.entry:
+        return f"{text}; its paths in metadata.tags name no field"
+    if miss.nearest:
+        return f"{text}; the nearest tag is {miss.nearest}"
+    return (
+        f"{text}; no schema of {result.topic}-value or of the rule's subjects has any tag. "
+        "Records with a schema of another subject are withheld or refused until `subjects` lists it"
+    )

@@ -1,0 +1,173 @@
+"""Collects the findings of all nodes, and scans stored records.
+
+A scan fetches in the caller's name, so it sees what the topic handle gives them, and counts against their
+quotas. It reads uncommitted records too, because those of aborted transactions are stored all the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+from typing import Any
+
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.config.governance import PiiDetectionConfig
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.routes.pii import PiiFindings, ScanStep, StoredPii, WrittenPii
+from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.http.admin.pages import LIMIT_MAX
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, checked, stored_topic
+from rivven.http.relay.nodes import ConsoleNodes, ListFindings
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.records.batch import iterate_batches
+from rivven.rules.rule import DataRule, DetectPii, TextPattern
+
+_STEP_SECONDS = 4.0
+_FETCH_BYTES = 256 << 10
+_JOB_BATCHES = 256
+_COMPRESSED_BATCH_WEIGHT = 32
+"""A compressed batch may be huge, so a job takes few of them."""
+
+
+@lru_cache(maxsize=16)
+def _scanning_rule(own: tuple[TextPattern, ...]) -> DataRule:
+    """A topic's patterns and the other built-in ones. Plans are kept by the identity of their rules."""
+    patterns = {pattern.name: pattern for pattern in own}
+    for builtin in PiiDetectionConfig().in_force():
+        patterns.setdefault(builtin.name, TextPattern(builtin.name, severity=builtin.severity))
+    return DataRule("scan", (), DetectPii(tuple(patterns.values())))
+
+
+def _jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
+    """Runs of batches, each with the offset behind it."""
+    start = weight = 0
+    for at, header in iterate_batches(batches):
+        end = at + header.size_bytes
+        weight += _COMPRESSED_BATCH_WEIGHT if header.codec else 1
+        if weight >= _JOB_BATCHES or end == len(batches):
+            yield batches[start:end], header.last_offset + 1
+            start, weight = end, 0
+
+
+class _ScanStep:
+    """One request. It ends after a few seconds, at the end of a batch."""
+
+    def __init__(self, kafka: Kafka, call: AdminRequest, rules: TopicRules) -> None:
+        self._kafka, self._call, self._rules = kafka, call, rules
+        self._topic = kafka.topic(call, call.path["topic"])
+        self._now = asyncio.get_running_loop().time
+        self._deadline = self._now() + _STEP_SECONDS
+        self.records = self.unread = 0
+        self.counts = Counter[tuple[str, str, str]]()
+
+    def _is_over(self) -> bool:
+        return self._now() >= self._deadline or len(self.counts) >= LIMIT_MAX
+
+    async def run(self, after: str) -> str | None:
+        """Returns where the next step begins: a partition, or a partition with an offset and an end."""
+        first, *span = map(int, (after or "0").split(":"))
+        for partition in range(first, self._topic.partitions):
+            if partition > first and self._is_over():
+                return str(partition)
+            offset, end = await self._offset(partition, EARLIEST), await self._offset(partition, LATEST)
+            if span and partition == first:
+                offset, end = max(offset, span[0]), min(end, span[1])
+            while offset < end:
+                offset = await self._read(partition, offset, end)
+                if offset < end and self._is_over():
+                    return f"{partition}:{offset}:{end}"
+        return None
+
+    async def _offset(self, partition: int, timestamp: int) -> int:
+        place = self._topic.name, partition
+        found = await self._kafka.offsets(self._call, [place], timestamp)
+        if place not in found:
+            raise RivvenError(
+                f"the leader of partition {partition} does not answer", ErrorCode.LEADER_NOT_AVAILABLE
+            )
+        return found[place]
+
+    async def _read(self, partition: int, offset: int, end: int) -> int:
+        kind, name = m.FetchRequest, self._topic.name
+        asked = kind.FetchPartition(
+            partition=partition, fetch_offset=offset, partition_max_bytes=_FETCH_BYTES
+        )
+        request = kind(topics=[kind.FetchTopic(topic=name, partitions=[asked])])
+        leader = self._kafka.leader(stored_topic(self._call, name), partition)
+        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        entry = response.responses[0].partitions[0]
+        gone = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have been faster.
+        if gone and (start := await self._offset(partition, EARLIEST)) > offset:
+            return start
+        if not (records := checked(entry).records):
+            await asyncio.sleep(0.05)  # The node is short of memory, or a new leader is catching up.
+            return offset
+        for batches, offset in _jobs(memoryview(records)):
+            scanned = await self._rules.scan([batches])
+            self.records += scanned.records
+            self.unread += scanned.unread
+            for finding, count in scanned.findings.items():
+                self.counts[finding.field, finding.pattern, finding.severity] += count
+            if offset >= end or self._is_over():
+                break
+        return offset
+
+
+class PiiSearch:
+    """Belongs to the event loop."""
+
+    def __init__(
+        self,
+        kafka: Kafka,
+        nodes: ConsoleNodes,
+        rules_of: Callable[[str], TopicRules | None],
+        given: Callable[[str, Sequence[DataRule]], TopicRules],
+    ) -> None:
+        self._kafka, self._nodes = kafka, nodes
+        self._rules_of, self._given = rules_of, given
+
+    async def scan(self, call: AdminRequest) -> ScanStep:
+        topic = stored_topic(call, call.path["topic"])
+        rules, owned = self._rules_of(topic), call.owns(topic)
+        # An importer does not learn which patterns the exporter has.
+        configs = [rule.config for rule in rules.on_write] if rules and owned else []
+        own = tuple(each for config in configs if isinstance(config, DetectPii) for each in config.patterns)
+        step = _ScanStep(self._kafka, call, self._given(topic, [_scanning_rule(own)]))
+        after = await step.run(call.query.after)
+        return ScanStep(
+            records=step.records,
+            unread=step.unread,
+            masked=bool(rules and (rules.masks_for(call.access, audited=False) if owned else rules.masks)),
+            findings=[
+                StoredPii(field=field, pattern=pattern, severity=severity, count=count)
+                for (field, pattern, severity), count in sorted(step.counts.items())
+            ],
+            next=after,
+        )
+
+    async def findings(self, call: AdminRequest) -> PiiFindings:
+        question = ListFindings(call.prefix)
+        merged: dict[tuple[str, ...], dict[str, Any]] = {}
+        unavailable = []
+
+        async def ask(node: int) -> None:
+            try:
+                rows = await self._nodes.ask(node, question)
+            except RivvenError:
+                unavailable.append(node)
+                return
+            for row in rows:
+                key = tuple(value for value in row.values() if isinstance(value, str))
+                if (known := merged.setdefault(key, row)) is not row:
+                    known["count"] += row["count"]
+                    known["last_ms"] = max(known["last_ms"], row["last_ms"])
+
+        await asyncio.gather(*map(ask, self._kafka.metadata.image.nodes.alive | {self._nodes.node_id}))
+        newest = heapq.nlargest(LIMIT_MAX, merged.values(), key=lambda row: row["last_ms"])
+        shown = [WrittenPii(**row | {"topic": call.local(row["topic"])}) for row in newest]
+        return PiiFindings(findings=shown, unavailable=sorted(unavailable))

@@ -1,0 +1,135 @@
+"""Counts what rules do, for the metrics and the audit trail. No report holds any part of a value."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from rivven.audit.events import (
+    ALLOWED,
+    DATA_RULE,
+    DENIED,
+    SUCCESS,
+    AuditEvent,
+    Fact,
+    in_realm,
+    principal_text,
+)
+from rivven.audit.trail import AuditTrail
+from rivven.clock import Clock
+from rivven.core.shares import Ledger
+from rivven.features.data_rules.findings import RecentFindings
+from rivven.protocol.namespaces import realm_of
+from rivven.rights.authorizer import Subject
+from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
+from rivven.rules.outcomes import Finding, RecordRefusal, RuleCounts
+from rivven.telemetry import Metrics
+from rivven.telemetry.metrics import OTHER_RULES
+
+PERIOD_SECONDS: Final = 60
+
+KINDS_MAX: Final = 2_000
+"""Different reports in one period. Producers choose the names of fields, so further ones lose the details."""
+
+
+class Reports:
+    """The first report of a kind is audited at once, and the others together when the period ends."""
+
+    def __init__(self, trail: AuditTrail, metrics: Metrics, clock: Clock) -> None:
+        self.recent = RecentFindings(clock)
+        self._trail = trail
+        self._metrics = metrics
+        self._counts: dict[tuple[object, ...], tuple[AuditEvent, list[int]]] = {}
+        self._shares = Ledger()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def matched(self, topic: str, counts: RuleCounts) -> None:
+        """Everybody who reads metrics sees these, so they name neither a tenant's topics nor its rules."""
+        tenants = bool(realm_of(topic))
+        for rule, matches in counts.matched.items():
+            labels = OTHER_RULES if tenants else (topic, rule)
+            self._metrics.rule_matched(labels, counts.records, matches)
+
+    def withheld(
+        self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal] = ()
+    ) -> None:
+        """A report's reason is that of the first record. A damaged batch has none."""
+        for rule, count in counts.items():
+            why = next((f"{each.field}: {each.problem}" for each in first if each.rule == rule), "")
+            event = _event(subject, topic, "withhold", DENIED, rule=rule)
+            self._metrics.rule_applied("withheld", count)
+            self.count(replace(event, reason=why), count)
+
+    def refused(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
+        for rule, count in counts.items():
+            self._metrics.rule_applied("refused", count)
+            self.count(_event(subject, topic, "refuse", DENIED, rule=rule), count)
+
+    def warned(
+        self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal]
+    ) -> None:
+        """A report names the field and the problem of the first record that has broken its rule."""
+        for rule, count in counts.items():
+            field, problem = next((each[2:] for each in first if each.rule == rule), ("", ""))
+            self._metrics.rule_applied("warned", count)
+            self.count(
+                _event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem), count
+            )
+
+    def found(self, subject: Subject, topic: str, findings: Mapping[Finding, int]) -> None:
+        if findings:
+            self.recent.add(subject.principal, topic, findings)
+        for (rule, field, pattern, severity, action), count in findings.items():
+            # Tenants name patterns too, and a label must not grow with them.
+            self._metrics.pii_found(pattern if pattern in BUILTIN_PATTERNS else "custom", action, count)
+            details = {
+                "rule": rule,
+                "field": field,
+                "pattern": pattern,
+                "severity": severity,
+                "taken": action,
+            }
+            self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
+
+    def unmasked_by_export(self, subject: Subject, topic: str, rule: str) -> None:
+        """No chain decides this, so no chain audits it."""
+        self.count(_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
+
+    def count(self, event: AuditEvent, count: int) -> None:
+        who = event.tenant, event.namespace, event.principal
+        key: tuple[object, ...] = (*who, event.resource, event.action, *event.details.values())
+        if key not in self._counts and not self._shares.fits(event.tenant or who, 1, KINDS_MAX):
+            key = (*who, event.action)
+            event = replace(event, resource="topic:*", reason="counted together", details={})
+        if (known := self._counts.get(key)) is not None:
+            known[1][0] += count
+            return
+        self._counts[key] = event, [0]
+        self._shares.add(event.tenant or who)
+        self._audit(event, count)
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(PERIOD_SECONDS, self.flush)
+
+    def flush(self) -> None:
+        """End the period."""
+        if self._timer is not None:
+            self._timer.cancel()
+        counts, self._counts, self._shares, self._timer = self._counts, {}, Ledger(), None
+        for event, (count,) in counts.values():
+            if count:
+                self._audit(event, count)
+
+    def _audit(self, event: AuditEvent, count: int) -> None:
+        self._trail.event(replace(event, details={**event.details, "count": count}))
+
+
+def _event(subject: Subject, topic: str, action: str, result: str, **details: Fact) -> AuditEvent:
+    """It goes to the trail of the topic's owner, who learns of an importer only the namespace."""
+    owner, realm = realm_of(topic), subject.principal.realm
+    event = AuditEvent(DATA_RULE, action, f"topic:{topic}", result, f"namespace:{realm}", details=details)
+    if not realm or f"{owner}/".startswith(f"{realm}/"):
+        who = principal_text(subject.principal)
+        event = replace(event, principal=who, client_ip=subject.host, listener=subject.listener)
+    return in_realm(event, owner)

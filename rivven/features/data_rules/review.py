@@ -1,0 +1,180 @@
+"""Looks at rules on data before they are applied. It refuses what cannot run, and warns of mistakes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import Any
+
+from msgspec import msgpack
+
+from rivven.cluster.metadata.data_rules import TopicCover, check_size
+from rivven.cluster.metadata.mirrors.write_rules import mirror_warnings
+from rivven.cluster.metadata.registry.records import in_context, topic_of_subject
+from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.view import RealmMetadata
+from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
+from rivven.core.turns import this_turn
+from rivven.errors import RivvenError
+from rivven.features.data_rules.mask_review import MaskReview, RulesFor
+from rivven.http.admin.problems import FieldProblem, Problem
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, stored_topic
+from rivven.log.workers import WorkerPool
+from rivven.protocol.namespaces import local
+from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
+from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
+from rivven.types import WILDCARD, Operation, ResourceType
+
+WARNINGS_MAX = 100
+SCHEMAS_MAX = 100
+"""The JSON Schemas that one change compares with its masks."""
+
+PATTERN_SETS_MAX = 2_000
+"""Different patterns, and different sets of them on one topic. Each is compiled once before rules change."""
+
+
+class RuleReview:
+    """Belongs to the event loop."""
+
+    def __init__(self, kafka: Kafka, workers: WorkerPool, rules_for: RulesFor) -> None:
+        self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
+
+    async def compiled(self, documents: Sequence[Mapping[str, Any]]) -> tuple[DataRule, ...]:
+        """The rules, if all of them can run. Raises the 422 problem, which says where the fault is."""
+        try:
+            rules = tuple(
+                [rule async for some in this_turn().slices(parse_rules(documents), 10) for rule in some]
+            )
+            check_size(rules)
+            await self._compile_patterns(rules)
+        except RuleFault as fault:
+            place = fault.where.split(".")[1:2]
+            named = f"the rule {documents[int(place[0])]['name'][:100]!r}" if place else "a rule"
+            fields = [FieldProblem(field=f"body.{fault.where}", reason=fault.reason)]
+            raise Problem(422, f"{named} is refused, and nothing was changed", fields=fields) from None
+        return rules
+
+    async def _compile_patterns(self, rules: Sequence[DataRule]) -> None:
+        """Each pattern alone, so that a fault has its place, and then those of each topic together."""
+        places = {rule.name: place for place, rule in enumerate(rules) if patterns_of(rule)}
+        searching = [rules[place] for place in places.values()]
+        sets: dict[tuple[TextPattern, ...], str] = {}
+        for rule in searching:
+            for index, pattern in enumerate(patterns_of(rule)):
+                sets.setdefault((pattern,), f"rules.{places[rule.name]}.config.patterns.{index}")
+        cover = TopicCover(searching)
+        async for some in this_turn().slices(dict.fromkeys(t for rule in searching for t in rule.topics), 50):
+            for topic in some:
+                covering = cover.of(topic.removesuffix(WILDCARD))
+                patterns = tuple(pattern for rule in covering for pattern in patterns_of(rule))
+                where = f"rules.{places[covering[-1].name]}.config.patterns"
+                if len(patterns) > RULE_PATTERNS_MAX:
+                    reason = (
+                        f"the rules of {topic} have {len(patterns)} patterns; at most {RULE_PATTERNS_MAX}"
+                    )
+                    raise RuleFault(where, reason)
+                sets.setdefault(patterns, where)
+        if len(sets) > PATTERN_SETS_MAX:
+            raise RuleFault("rules", f"there are more than {PATTERN_SETS_MAX} patterns and sets of them")
+        if sets and (unusable := await self._workers.run("first_unusable", msgpack.encode(list(sets)))):
+            raise RuleFault(list(sets.values())[unusable[0]], unusable[1])
+
+    async def warnings(
+        self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule], *, trial: bool = False
+    ) -> list[str]:
+        """They name only topics that the caller may describe. A trial compares masks with its own topic."""
+        found: list[str] = []
+        root, realm = (
+            (metadata.root, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata, "")
+        )
+        async for mirrors in this_turn().slices(mirror_warnings(root.image, realm, rules), 50):
+            found += [
+                text for topic, text in mirrors if len(found) < WARNINGS_MAX // 4 and _sees(call, topic)
+            ]
+        named = ((rule, topic) for rule in rules for topic in rule.topics if not topic.endswith(WILDCARD))
+        async for some in this_turn().slices(named, 50):
+            for rule, topic in some:
+                if len(found) < WARNINGS_MAX and (doubt := _doubt_about_topic(call, metadata, topic)):
+                    found.append(f"rule {rule.name}: {doubt}")
+        for rule in rules:
+            if isinstance(rule.config, MaskField):
+                found += (
+                    f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"
+                    for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
+                )
+        found += await _plain_in_the_bucket(call, metadata, rules)
+        if not trial:
+            found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
+        found += await self._broken_schemas(call, metadata, rules)
+        return found[:WARNINGS_MAX]
+
+    async def _broken_schemas(
+        self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
+    ) -> list[str]:
+        """A consumer that validates by JSON Schema would fail on these masks."""
+        masks = [(rule, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
+        cover, registry = TopicCover([rule for rule, _ in masks]), metadata.image.of(Subjects)
+        named: dict[str, list[DataRule]] = {}
+        for rule, config in masks:
+            for subject in config.subjects:
+                named.setdefault(in_context("", subject), []).append(rule)
+        jobs: list[tuple[str, tuple[Any, ...], str, bytes]] = []
+        async for some in this_turn().slices(list(registry.subjects) if masks else (), 20):
+            for subject in some:
+                own = cover.of(subject.removesuffix("-value")) if subject.endswith("-value") else ()
+                if not (covering := [*own, *named.get(subject, ())]) or not (live := registry.live(subject)):
+                    continue
+                schema, topic = registry.schema_of(live[-1]), stored_topic(call, topic_of_subject(subject))
+                if schema.type == "JSON" and len(jobs) <= SCHEMAS_MAX and _sees(call, topic):
+                    source = tuple(registry.source(schema))
+                    jobs.append((subject, source, schema.metadata, msgpack.encode(covering)))
+        found = [f"only {SCHEMAS_MAX} JSON Schemas were compared with the masks"][: len(jobs) > SCHEMAS_MAX]
+        for subject, *job in jobs[:SCHEMAS_MAX]:
+            try:
+                broken = await self._workers.run("masks_against_schemas", *job)
+            except RivvenError as error:  # A mask must not wait for the mending of a schema.
+                return [*found, f"the masks could not be compared with {subject}: {error.message}"]
+            found += (f"rule {name}: in {subject}, {warning}" for name, warning in broken)
+        return list(dict.fromkeys(found))
+
+
+async def _plain_in_the_bucket(
+    call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
+) -> list[str]:
+    """Whoever reads the bucket gets such a topic's records without its masks on read."""
+    masks = [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
+    cover, topics, found = TopicCover(masks), metadata.image.topics, list[str]()
+    tiered: set[str] = set()
+    async for some in this_turn().slices(list(topics.values()) if masks else (), 200):
+        tiered |= {local(each.name) for each in some if each.configs.get("remote.storage.enable") == "true"}
+    async for names in this_turn().slices(sorted(tiered), 50):
+        for name in names:  # Each is looked up as the caller's own topic of that name.
+            topic = topics.get(stored := stored_topic(call, name))
+            if topic is None or is_imported(call, stored) or not _sees(call, stored):
+                continue
+            config = metadata.topic_config(topic)
+            if config.remote_storage_enable and not config.encryption_enabled:
+                text = f"{name} goes to the bucket unencrypted, and no mask on read holds there"
+                found += [f"rule {rule.name}: {text}" for rule in cover.of(name)[:1]]
+    return found[: WARNINGS_MAX // 4]
+
+
+def _sees(call: AdminRequest, stored: str) -> bool:
+    return call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, stored)
+
+
+def is_imported(call: AdminRequest, stored: str) -> bool:
+    return call.translation is not None and stored in call.translation.aliases
+
+
+def _doubt_about_topic(call: AdminRequest, metadata: MetadataService, topic: str) -> str:
+    stored = stored_topic(call, topic)
+    if topic in RESERVED_TOPICS:
+        return f"{topic} is the broker's own topic, which no rule covers"
+    if not _sees(call, stored):
+        return ""
+    if is_imported(call, stored):
+        return f"{topic} is imported, and is read under the exporter's rules alone"
+    return "" if stored in metadata.image.topics else f"there is no topic {topic} yet"

@@ -1,0 +1,1 @@
+"""The Admin API's routes for data rules and PII scans."""

@@ -1,0 +1,44 @@
+"""The route that tries rules on data out. `http/rule_trial` does the work."""
+
+from __future__ import annotations
+
+from rivven.api.rules import Permission, Reach
+from rivven.features.data_rules.routes.models import RulesTried, TrialRequest
+from rivven.features.data_rules.routes.rules import facts_of_rules
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.rights.explain import Explainer
+from rivven.types import Operation
+
+
+def routes(services: AdminServices, root: Explainer) -> list[Route]:
+    async def try_out(call: AdminRequest) -> RulesTried:
+        realm, explainer, candidate, warnings = call.realm, root, None, []
+        metadata = services.metadata if realm is None else realm.metadata
+        if realm is not None:
+            explainer = Explainer(realm.chain, realm.roles, realm.users, lambda: metadata.image.acls)
+        if call.body.rules is not None:
+            review = services.rule_review()
+            candidate = await review.compiled([each.model_dump() for each in call.body.rules])
+            warnings = await review.warnings(call, metadata, candidate, trial=True)
+        answer = await services.rule_trial(call, explainer).run(candidate)
+        answer.notes += warnings
+        return answer
+
+    return [
+        Route(
+            "POST",
+            "/v1/rules/test",
+            Reach.NAMESPACE,
+            Permission(Operation.ALTER),
+            try_out,
+            "Show what a reader would see under rules on data; nothing changes",
+            RulesTried,
+            TrialRequest,
+            audited="policy_change",
+            target="rule:*",
+            facts=lambda call: {"test": call.body.topic, "as": call.body.as_, **facts_of_rules(call)},
+            in_realms=True,
+            for_tenant="default",
+        )
+    ]

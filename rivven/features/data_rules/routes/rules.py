@@ -1,0 +1,319 @@
+"""The routes of rules on data: those in force, their history, changing them, and trying them out."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Literal
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.audit.events import Fact, principal_text
+from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.data_rules import DATA_RULES_MAX, DataRules, PutDataRules, RulesRevision
+from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.data_rules.routes.models import RuleDocument
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.rules.rule import DataRule
+from rivven.types import WILDCARD, Operation
+
+NAMES_AUDITED = 50
+LIFTINGS_EXPLAINED = 5
+CATCH_UP_SECONDS = 5.0
+
+_IN_FORCE = "Refuse unless this revision is in force; by default the one at arrival."
+_RuleName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,100}$")]
+
+
+class _ChangeRequest(Input):
+    dry_run: bool = Field(default=False, description="Answer as usual, and change nothing.")
+    lift: list[_RuleName | Literal["*"]] = Field(
+        default=[],
+        max_length=DATA_RULES_MAX,
+        description="The masks that this change is meant to lift, by their rules' names; * is all of them.",
+    )
+
+
+class RulesRequest(_ChangeRequest):
+    """All rules. Those that it lacks are removed."""
+
+    rules: list[RuleDocument] = Field(max_length=DATA_RULES_MAX)
+    revision: int | None = Field(default=None, ge=0, description=_IN_FORCE)
+
+
+class RulesPatch(_ChangeRequest):
+    """The rules that it does not name stay."""
+
+    rules: list[RuleDocument] = Field(
+        default=[],
+        max_length=DATA_RULES_MAX,
+        description="Each replaces the rule of its name, or comes last.",
+    )
+    remove: list[_RuleName] = Field(
+        default=[], max_length=DATA_RULES_MAX, description="These need no entry in `lift`."
+    )
+    revision: int | None = Field(default=None, ge=0, description=_IN_FORCE)
+
+
+class RollbackRequest(_ChangeRequest):
+    revision: int = Field(ge=1, description="Its rules become a new revision.")
+    in_force: int | None = Field(default=None, ge=0, description=_IN_FORCE)
+
+
+class RevisionQuery(Input):
+    revision: int | None = Field(default=None, ge=1, description="An earlier one, if it is still kept.")
+
+
+class RulesInForce(BaseModel):
+    revision: int = Field(description="0 before the first change.")
+    rules: list[RuleDocument]
+
+
+class RulesDifference(BaseModel):
+    """The names of the rules in which a revision differs from the one before."""
+
+    revision: int
+    added: list[str]
+    changed: list[str]
+    removed: list[str]
+
+
+class LiftedInfo(BaseModel):
+    rule: str
+    shows: str = Field(description="Which readers newly see what, and why.")
+
+
+class RulesChanged(RulesDifference):
+    """After a dry run, `revision` is the one that stays in force."""
+
+    dry_run: bool
+    lifted: list[LiftedInfo] = Field(description="The masks that hide less than before.")
+    warnings: list[str] = Field(description="Each lifted mask, and then what is probably not meant.")
+
+
+class RevisionInfo(RulesDifference):
+    """For the oldest revision that is kept, all rules count as added."""
+
+    principal: str
+    at_ms: int
+    rules: int = Field(description="How many it has.")
+    restores: int | None = Field(description="After a rollback, the revision that was copied.")
+
+
+def _difference(before: Sequence[DataRule], after: Sequence[DataRule]) -> dict[str, list[str]]:
+    old, new = ({rule.name: rule for rule in rules} for rules in (before, after))
+    return {
+        "added": [name for name in new if name not in old],
+        "changed": [name for name in new if old.get(name, new[name]) != new[name]],
+        "removed": [name for name in old if name not in new],
+    }
+
+
+def _kept(family: DataRules, number: int) -> RulesRevision:
+    for revision in family.revisions:
+        if revision.number == number:
+            return revision
+    kept = f"; kept are {family.revisions[0].number} to {family.revision}" if family.revisions else ""
+    raise not_found(f"there is no revision {number}{kept}")
+
+
+def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:
+    """Rules can be long, so the trail gets their digest. The history has them whole."""
+    documents = getattr(call.body, "rules", None)
+    facts = {**call.outcome, "dry_run": True} if getattr(call.body, "dry_run", False) else dict(call.outcome)
+    if documents is None:
+        return facts
+    text = json.dumps([each.model_dump() for each in documents], sort_keys=True)
+    return {"rules": len(documents), "sha256": hashlib.sha256(text.encode()).hexdigest(), **facts}
+
+
+class _Handlers:
+    def __init__(self, services: AdminServices) -> None:
+        self._root, self._review = services.metadata, services.rule_review
+        self._protect_masks = services.protect_masks
+
+    def _metadata(self, call: AdminRequest) -> MetadataService:
+        return self._root if call.realm is None else call.realm.metadata
+
+    def _family(self, call: AdminRequest) -> DataRules:
+        return self._metadata(call).image.of(DataRules)
+
+    async def show(self, call: AdminRequest) -> RulesInForce:
+        from rivven.rules.document import document_of
+
+        family, number = self._family(call), call.query.revision
+        rules = family.rules if number is None else _kept(family, number).rules
+        documents = [RuleDocument(**document_of(rule)) for rule in rules]
+        return RulesInForce(revision=number or family.revision, rules=documents)
+
+    async def history(self, call: AdminRequest) -> Listing[RevisionInfo]:
+        revisions = self._family(call).revisions
+        before = {each.number + 1: each.rules for each in revisions}
+
+        def shown(each: RulesRevision) -> RevisionInfo:
+            return RevisionInfo(
+                revision=each.number,
+                principal=each.principal,
+                at_ms=each.at_ms,
+                rules=len(each.rules),
+                restores=each.restores or None,
+                **_difference(before.get(each.number, ()), each.rules),
+            )
+
+        return page(revisions, lambda each: f"{each.number:012}", shown, call.query)
+
+    async def put(self, call: AdminRequest) -> RulesChanged:
+        after, before = await self._replaced(call, call.body.revision)
+        rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
+        return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
+
+    async def patch(self, call: AdminRequest) -> RulesChanged:
+        from rivven.rules.document import document_of
+
+        after, before = await self._replaced(call, call.body.revision)
+        given = await self._review().compiled([each.model_dump() for each in call.body.rules])
+        rules = {rule.name: rule for rule in before}
+        for name in dict.fromkeys(call.body.remove):
+            if rules.pop(name, None) is None:
+                raise not_found(f"there is no rule {name}; nothing was changed")
+        rules |= {rule.name: rule for rule in given}
+        try:
+            if given:  # Some limits hold for all rules of a topic together.
+                await self._review().compiled([document_of(rule) for rule in rules.values()])
+        except Problem as problem:  # Its places are not those of the request.
+            reasons = "; ".join(each.reason for each in problem.fields)
+            raise Problem(422, f"together with the rules in force, {problem.detail}: {reasons}") from None
+        command = PutDataRules(tuple(rules.values()), _author(call), after)
+        return await self._change(
+            call, before, command, call.body.revision, set(call.body.remove) - rules.keys()
+        )
+
+    async def roll_back(self, call: AdminRequest) -> RulesChanged:
+        after, before = await self._replaced(call, call.body.in_force)
+        old = _kept(self._family(call), call.body.revision)
+        command = PutDataRules(old.rules, _author(call), after, old.number)
+        return await self._change(call, before, command, call.body.in_force)
+
+    async def _replaced(self, call: AdminRequest, expected: int | None) -> tuple[int, Sequence[DataRule]]:
+        """The revision in force and its rules. The controller refuses the change if that is outdated."""
+        if expected is not None and expected > self._family(call).revision:
+            with suppress(TimeoutError):
+                await CatchUp(self._root).wait(CATCH_UP_SECONDS)
+        family = self._family(call)
+        return family.revision, family.rules
+
+    async def _change(
+        self,
+        call: AdminRequest,
+        before: Sequence[DataRule],
+        command: PutDataRules,
+        expected: int | None,
+        removed: Collection[str] = (),
+    ) -> RulesChanged:
+        from rivven.rules.lifting import lifted_masks
+
+        # A controller of an older version could not say why it refuses.
+        self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
+        if expected is not None and expected != command.after and command.rules != before:
+            raise self._family(call).conflict(expected)
+        found = this_turn().slices(lifted_masks(before, command.rules), 10)
+        lifted = [LiftedInfo(**each._asdict()) async for some in found for each in some]
+        call.outcome = _facts_of_lifting(lifted)
+        refusal = _refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
+        if refusal and not call.body.dry_run:
+            raise RivvenError(f"nothing was changed: {refusal}", ErrorCode.POLICY_VIOLATION)
+        verb = "would be" if call.body.dry_run else "is"
+        warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
+        warnings += await self._review().warnings(call, self._metadata(call), command.rules)
+        difference = _difference(before, command.rules)
+        if call.body.dry_run:
+            revision = command.after
+            warnings += [f"this would be refused: {refusal}"] if refusal else []
+        else:
+            revision = await self._metadata(call).submit(command)
+            call.outcome = {"revision": revision, **call.outcome} | {
+                word: names[:NAMES_AUDITED] for word, names in difference.items() if names
+            }
+        return RulesChanged(
+            revision=revision, dry_run=call.body.dry_run, lifted=lifted, warnings=warnings, **difference
+        )
+
+
+def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
+    """Why a broker that protects masks refuses a change. Empty if the caller has named each lifted mask."""
+    if WILDCARD in meant or not (names := [each.rule for each in lifted if each.rule not in meant]):
+        return ""
+    return (
+        "under data_governance.protect_masks, a change must name each mask that it lifts "
+        f"(--lift NAME, or `lift` in the request), and this one lifts {', '.join(names)}"
+    )
+
+
+def _facts_of_lifting(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
+    """An event drops details that are too long for its line, so only the first few masks are explained."""
+    if not lifted:
+        return {}
+    explained = [f"{each.rule}: {each.shows}" for each in lifted[:LIFTINGS_EXPLAINED]]
+    return {"lifted": [each.rule for each in lifted], "shows": explained}
+
+
+def _author(call: AdminRequest) -> str:
+    return principal_text(call.subject.principal)
+
+
+def routes(services: AdminServices) -> list[Route]:
+    handlers = _Handlers(services)
+    row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
+    read = partial(row, "GET", permission=Permission(Operation.DESCRIBE))
+    alter = partial(row, permission=Permission(Operation.ALTER), audited="policy_change", target="rule:*")
+    change = partial(alter, response=RulesChanged, revokes=True)
+    return [
+        read(
+            "/v1/rules",
+            handler=handlers.show,
+            summary="The rules on data",
+            response=RulesInForce,
+            query=RevisionQuery,
+        ),
+        change(
+            "PUT",
+            "/v1/rules",
+            handler=handlers.put,
+            summary="Replace all rules on data, and wait until every live node has them",
+            request=RulesRequest,
+            facts=facts_of_rules,
+        ),
+        change(
+            "PATCH",
+            "/v1/rules",
+            handler=handlers.patch,
+            summary="Add, replace or remove some rules on data; the others stay",
+            request=RulesPatch,
+            facts=facts_of_rules,
+        ),
+        read(
+            "/v1/rules/revisions",
+            handler=handlers.history,
+            summary="Who has changed the rules on data, and when",
+            response=Listing[RevisionInfo],
+            query=PageQuery,
+        ),
+        change(
+            "POST",
+            "/v1/rules/rollback",
+            handler=handlers.roll_back,
+            summary="Put the rules of an earlier revision in force",
+            request=RollbackRequest,
+            facts=lambda call: {"restores": call.body.revision, **facts_of_rules(call)},
+        ),
+    ]

@@ -1,0 +1,72 @@
+"""Reads the newest records of a topic for the review and the trial of rules.
+
+They are fetched in the caller's name, under the rules in force, so they hold only what it may read anyway.
+"""
+
+from __future__ import annotations
+
+from rivven.api.fetch import READ_COMMITTED
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.errors import ErrorCode, RivvenError
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
+from rivven.log.workers import WorkerPool
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.records.record import Record
+
+SAMPLE_BYTES_MAX = 1 << 20
+"""The keys, values and headers of all records of one sample."""
+
+FETCHES_MAX = 32
+"""A sample looks no further for records, however many partitions the topic has."""
+
+
+class RecordSample:
+    """`notes` says what was left out."""
+
+    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
+        self._kafka, self._workers, self._call, self._topic = kafka, workers, call, topic
+        self.notes: list[str] = []
+
+    async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
+        """The last records of the first partitions that have any, or with `spread` some of each partition."""
+        kafka, call = self._kafka, self._call
+        places = places_of(kafka.topic(call, self._topic))
+        ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
+        starts = await kafka.offsets(call, ends, EARLIEST)
+        if len(starts) < len(places):
+            self.notes.append(f"{len(places) - len(starts)} partitions do not answer")
+        found: list[tuple[int, Record]] = []
+        room = SAMPLE_BYTES_MAX
+        filled = sorted(place for place in starts if starts[place] < ends[place])[:FETCHES_MAX]
+        for done, place in enumerate(filled):
+            if not (wanted := (limit - len(found)) // (len(filled) - done if spread else 1)):
+                break
+            # Markers of transactions take offsets too.
+            data, aborted = await self._fetch(place[1], max(starts[place], ends[place] - 2 * wanted))
+            records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
+            if skipped:
+                self.notes.append(f"{skipped} records of partition {place[1]} are too large for a trial")
+            found += [(place[1], Record(*each)) for each in reversed(records)]
+        return found
+
+    async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:
+        kind = m.FetchRequest
+        asked = kind.FetchPartition(
+            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES_MAX
+        )
+        topics = [kind.FetchTopic(topic=self._topic, partitions=[asked])]
+        request = kind(isolation_level=READ_COMMITTED, topics=topics)
+        leader = self._kafka.leader(stored_topic(self._call, self._topic), partition)
+        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        entry = response.responses[0].partitions[0]
+        if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
+            raise RivvenError(
+                "the partition has changed meanwhile; try again", ErrorCode.BROKER_NOT_AVAILABLE
+            )
+        aborted = [
+            (each.first_offset, each.producer_id) for each in checked(entry).aborted_transactions or ()
+        ]
+        assert not isinstance(entry.records, list)  # Only a writer makes lists.
+        return bytes(entry.records or b""), aborted

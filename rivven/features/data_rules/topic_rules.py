@@ -1,0 +1,161 @@
+"""The rules of one topic, as its handle applies them to writers and readers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from rivven.api.context import RequestContext
+from rivven.cluster.metadata.tenants.sharing import TopicExport
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, InvalidRecord, RivvenError
+from rivven.features.data_rules.enforcer import Enforcer
+from rivven.protocol.primitives import Buffer
+from rivven.records.batch import iterate_batches
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rules.outcomes import Finding, Masked, RecordRefusal, RuleCounts, Scanned, Written, mark_of
+from rivven.rules.rule import DataRule, MaskField
+from rivven.types import Operation, ResourceType
+
+READ_BYTES_MAX: Final = 1 << 20
+"""The stored bytes that one masked read takes from a partition, unless its first batch is larger."""
+
+READ_SECONDS_MAX: Final = 0.5
+"""An answer that has records takes no further masked ones after this time, or its client would time out."""
+
+
+class TopicRules:
+    def __init__(self, enforcer: Enforcer, topic: str, rules: Sequence[DataRule]) -> None:
+        """`topic` is the stored name."""
+        self._enforcer = enforcer
+        self._topic = topic
+        self.masks = tuple(rule for rule in rules if _masks_on_read(rule))
+        self.on_write = tuple(rule for rule in rules if not _masks_on_read(rule))
+
+    # -- writing ---------------------------------------------------------------------------------------------
+
+    async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview:
+        """What to append in place of a batch that has passed the usual checks. Raises RivvenError."""
+        written = await self.trial_write(records)
+        self.report(subject, written)
+        if written.refusals:
+            errors = tuple((each.record, each.message) for each in written.refusals)
+            raise InvalidRecord(errors[0][1], errors)
+        if (batch := written.batch) is None:
+            return records
+        if len(batch) > max_bytes:
+            raise RivvenError(
+                "with its masks, the batch exceeds max.message.bytes", ErrorCode.MESSAGE_TOO_LARGE
+            )
+        return memoryview(bytearray(batch))
+
+    def report(self, subject: Subject, written: Written) -> None:
+        topic, reports = self._topic, self._enforcer.reports
+        reports.matched(topic, written.counts)
+        reports.found(subject, topic, written.findings)
+        if written.refusals:
+            reports.refused(subject, topic, Counter(each.rule for each in written.refusals))
+        else:
+            reports.warned(subject, topic, written.warned, written.warnings)
+
+    async def trial_write(self, records: Buffer) -> Written:
+        """What the rules on write make of a batch. Reports nothing."""
+        result = await self._enforcer.apply(self._topic, self.on_write, "write", records)
+        batch, refusals, warnings, findings, warned, counts = result
+        refusals, warnings = (
+            list(map(RecordRefusal._make, refusals)),
+            list(map(RecordRefusal._make, warnings)),
+        )
+        return Written(batch, refusals, warnings, _findings(findings), warned, RuleCounts(*counts))
+
+    async def scan(self, buffers: Sequence[Buffer]) -> Scanned:
+        """What detection finds in stored batches. Reports nothing."""
+        data = b"".join(buffers)
+        records, findings, unread = await self._enforcer.apply(self._topic, self.on_write, "scan", data)
+        return Scanned(records, _findings(findings), unread)
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def masks_for(self, access: Access, *, audited: bool) -> tuple[DataRule, ...]:
+        """Those that a reader in the topic's own namespace may not lift. Being masked is no denial."""
+        may = access.probe if audited else access.sees
+        return tuple([rule for rule in self.masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name)])
+
+    def masks_through(
+        self, export: TopicExport | None, reader: Subject | None = None
+    ) -> tuple[DataRule, ...]:
+        """Those that hold in an importing namespace. With a `reader`, the use of the others is audited."""
+        lifted = () if export is None else export.unmask
+        for rule in self.masks:
+            if reader is not None and rule.name in lifted:
+                self._enforcer.reports.unmasked_by_export(reader, self._topic, rule.name)
+        return tuple(rule for rule in self.masks if rule.name not in lifted)
+
+    async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
+        """What masks make of the first batches of `data`, at least one. Reports nothing."""
+        result = await self._enforcer.apply(self._topic, masks, f"read{mark}", data)
+        batches, withheld, complete, counts, reasons = result
+        return Masked(
+            batches, withheld, complete, RuleCounts(*counts), list(map(RecordRefusal._make, reasons))
+        )
+
+    async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
+        """The batches of `trial_read`, and how many records each rule withheld."""
+        return (await self.trial_read(masks, data))[:2]
+
+    @staticmethod
+    def stored_bytes_max(context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int:
+        """The stored bytes that a masked read should take."""
+        return min(bytes_max, READ_BYTES_MAX) if at_least_one or context.masking_s < READ_SECONDS_MAX else 0
+
+    async def answer(
+        self,
+        context: RequestContext,
+        masks: tuple[DataRule, ...],
+        stored: Sequence[Buffer],
+        bytes_max: int,
+        records_max: int | None,
+        *,
+        at_least_one: bool,
+    ) -> bytes:
+        """What a masked reader gets for stored batches. Masks can be longer than what they hide."""
+        now = asyncio.get_running_loop().time
+        began, data = now(), b"".join(stored)
+        if records_max is not None:
+            data = await _first_batches(data, records_max)
+        try:
+            masked, withheld, _, counts, reasons = await self.trial_read(
+                masks, data, mark_of(context.client_id)
+            )
+        finally:
+            context.masking_s += now() - began
+        assert context.subject is not None
+        self._enforcer.reports.withheld(context.subject, self._topic, withheld, reasons)
+        self._enforcer.reports.matched(self._topic, counts)
+        if len(masked) <= bytes_max:
+            return masked
+        async for some in this_turn().slices(iterate_batches(masked)):
+            for at, header in some:
+                if at + header.size_bytes > bytes_max and (at or not at_least_one):
+                    return masked[:at]
+        return masked
+
+
+async def _first_batches(data: bytes, records: int) -> bytes:
+    """Those that hold so many records. Masking the rest would be in vain."""
+    async for some in this_turn().slices(iterate_batches(data)):
+        for at, header in some:
+            if (records := records - header.record_count) <= 0:
+                return data[: at + header.size_bytes]
+    return data
+
+
+def _findings(plain: Sequence[tuple[tuple[str, ...], int]]) -> dict[Finding, int]:
+    return {Finding(*each): count for each, count in plain}
+
+
+def _masks_on_read(rule: DataRule) -> bool:
+    return isinstance(rule.config, MaskField) and rule.config.when == "read"

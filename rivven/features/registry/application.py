@@ -1,0 +1,234 @@
+"""The registry as an ASGI application: routing, media types, and the shape of its errors.
+
+Its requests pass the dispatch of the Admin API, so logins, realms and the audit trail are the same.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import Any
+from urllib.parse import parse_qs, unquote
+
+from rivven.api.rules import Filter, Reach
+from rivven.cluster.metadata.registry.records import RegistryRefusal, in_context, split_subject
+from rivven.errors import ErrorCode
+from rivven.features.registry.backend import RegistryBackend
+from rivven.features.registry.catalogue import ROUTES, RegistryRoute
+from rivven.features.registry.request import RegistryRequest
+from rivven.http.admin.dispatch import AdminDispatch
+from rivven.http.admin.hygiene import (
+    AsgiApplication,
+    Hygiene,
+    Receive,
+    Scope,
+    Send,
+    header_values,
+    read_body,
+)
+from rivven.http.admin.mounts import REGISTRY_ROOT
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.peer import peer_in
+from rivven.types import Operation, ResourceType
+
+MEDIA_TYPES = (
+    "application/vnd.schemaregistry.v1+json",
+    "application/vnd.schemaregistry+json",
+    "application/json",
+)
+
+_MESSAGE_SHOWN = 16_000
+_IN_CONTEXT = re.compile(r"/contexts/([^/]+)(/.*)")
+_CODES: Mapping[int | str | None, int] = {
+    403: 40301,
+    413: 42209,
+    429: 42901,
+    500: 50001,
+    503: 50003,
+    ErrorCode.POLICY_VIOLATION.name: 42209,
+    ErrorCode.UNSUPPORTED_VERSION.name: 42205,
+}
+"""The registry's code for a problem of the Admin API, by its Kafka error or else by its status."""
+
+
+def build_registry(
+    dispatch: AdminDispatch, backend: RegistryBackend, names: Collection[str]
+) -> AsgiApplication:
+    """It serves callers that use one of the host `names`, under `/registry` and at the root path."""
+    return Hygiene(RegistryApplication(dispatch, backend), names, (), _send_error)
+
+
+class RegistryApplication:
+    def __init__(self, dispatch: AdminDispatch, backend: RegistryBackend) -> None:
+        self._dispatch, self._backend = dispatch, backend
+        self._routes = [
+            (re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", row.path) + "/?"), row, _for_the_gate(row))
+            for row in ROUTES
+        ]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            media_type = _acceptable(header_values(scope["headers"], b"accept"))
+            answer, request_id = await self._answer(scope, receive)
+        except Problem as problem:
+            await _send_error(problem, send)
+        else:
+            await _send(
+                send, 200 if answer.body else 204, answer.body, media_type, [("x-request-id", request_id)]
+            )
+
+    async def _answer(self, scope: Scope, receive: Receive) -> tuple[Raw, str]:
+        header = partial(header_values, scope["headers"])
+        row, route, parameters, context = self._find(scope["method"], scope["path"])
+        agent = "".join(header(b"user-agent")[:1])
+        call = await self._dispatch.admit(route, peer_in(scope), parameters, header(b"authorization"), agent)
+        query = parse_qs(scope["query_string"].decode("ascii", "replace"), keep_blank_values=True)
+        request = call.body = RegistryRequest(call, self._backend, query, context)
+        _authorize(row, request)
+        if row.method in ("POST", "PUT"):
+            _check_type(header(b"content-type"), header(b"content-encoding"))
+        request.body = _as_utf8(await read_body(receive), header(b"content-type"))
+        answer = await self._dispatch.perform(route, call)
+        assert isinstance(answer, Raw)
+        return answer, call.request_id
+
+    def _find(self, method: str, path: str) -> tuple[RegistryRoute, Route, dict[str, str], str | None]:
+        """The route, its parameters, and the context if the path names one."""
+        path, context = re.sub("//+", "/", path), None
+        if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
+            path = path.removeprefix(REGISTRY_ROOT)
+        if within := _IN_CONTEXT.fullmatch(path):
+            context, path = _context(_decoded(within[1])), within[2]
+        for pattern, row, route in self._routes:
+            if row.method == method and (found := pattern.fullmatch(path)):
+                parameters = {name: _decoded(value) for name, value in found.groupdict().items()}
+                if "context" in parameters:
+                    context = _context(parameters["context"])
+                if "subject" in parameters:
+                    parameters["subject"] = in_context(context or "", parameters["subject"])
+                return row, route, parameters, context
+        if allowed := sorted(row.method for pattern, row, _ in self._routes if pattern.fullmatch(path)):
+            raise Problem(405, "HTTP 405 Method Not Allowed", headers=[("Allow", ", ".join(allowed))])
+        raise Problem(404, "HTTP 404 Not Found")
+
+
+def _context(written: str) -> str:
+    """The name of a context, which clients write with or without its dot and colons."""
+    name = written.strip(":").removeprefix(".")
+    return name and f".{name}"
+
+
+def _for_the_gate(row: RegistryRoute) -> Route:
+    return Route(
+        row.method,
+        REGISTRY_ROOT + row.path,
+        Reach.DATA,
+        Filter("the rights of the subject's topic"),
+        partial(_handle, row),
+        "",
+        Media(MEDIA_TYPES[0]),
+        audited="schema_change" if row.changes else None,
+        only_asks=row.method == "POST" and not row.changes,
+        names=lambda call: f"subject:{_target(row, call.body) or '*'}",
+        facts=lambda call: call.outcome,
+        in_realms=True,
+    )
+
+
+def _target(row: RegistryRoute, request: RegistryRequest) -> str:
+    """Settings belong to an alias itself. Everything else is about the subject for which it stands."""
+    return request.named if row.path.startswith(("/config", "/mode")) else request.subject
+
+
+def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
+    target = _target(row, request)
+    if row.needs is not None and split_subject(target)[1]:
+        request.require(row.needs, target)
+    elif row.needs is not None and row.changes:
+        request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
+    else:
+        request.call.access.about_oneself()
+
+
+async def _handle(row: RegistryRoute, call: AdminRequest) -> Raw:
+    try:
+        answer = await _on_the_newest_state(row, call.body)
+    except RegistryRefusal as refusal:
+        raise Problem(int(str(refusal.code)[:3]), refusal.message, error=str(refusal.code)) from None
+    return answer if isinstance(answer, Raw) else Raw(_json(answer))
+
+
+async def _on_the_newest_state(row: RegistryRoute, request: RegistryRequest) -> Any:
+    """An id never changes its meaning, so only a miss waits. Without a quorum, nothing is called missing."""
+    backend, by_id = request.backend, row.path.endswith(("{id}", "{id}/schema", "{guid}"))
+    current = not by_id and await backend.try_to_catch_up()
+    _authorize(row, request)  # An alias may have changed meanwhile.
+    try:
+        return await row.handler(request)
+    except RegistryRefusal as refusal:
+        if current or refusal.code >= 50000:
+            raise
+    await backend.catch_up()
+    _authorize(row, request)
+    return await row.handler(request)
+
+
+def _decoded(text: str) -> str:
+    try:
+        return unquote(text, errors="strict")
+    except UnicodeDecodeError:
+        raise Problem(400, "a name in the path is not UTF-8") from None
+
+
+def _acceptable(accept: Sequence[str]) -> str:
+    """The media type that the caller likes best."""
+    liked = []
+    for entry in (",".join(accept) or "*/*").lower().split(","):
+        kind, _, parameters = (part.strip() for part in entry.partition(";"))
+        weight = re.search(r"q=([01](\.[0-9]*)?)", parameters)
+        if kind in (*MEDIA_TYPES, "application/*") or kind.partition("/")[0] == "*":
+            liked.append((float(weight[1]) if weight else 1.0, kind in MEDIA_TYPES, kind))
+    if not liked:
+        raise Problem(406, "HTTP 406 Not Acceptable")
+    _, exact, kind = max(liked)
+    return kind if exact else MEDIA_TYPES[0]
+
+
+def _check_type(types: Sequence[str], codings: Sequence[str]) -> None:
+    """A form of another site can send none of these types."""
+    kinds = {kind.partition(";")[0].strip().lower() for kind in types}
+    if codings or not kinds <= {*MEDIA_TYPES, "application/octet-stream"}:
+        raise Problem(415, "HTTP 415 Unsupported Media Type")
+
+
+def _as_utf8(body: bytes, types: Sequence[str]) -> bytes:
+    """Only the character sets of JSON and of old HTTP clients are known. Other codecs can be very slow."""
+    named = re.search(r'charset="?(utf-16(?:[bl]e)?|utf-32(?:[bl]e)?|iso-8859-1)\b', "".join(types).lower())
+    try:
+        return body.decode(named[1]).encode() if named else body
+    except UnicodeError:
+        raise Problem(400, "The body is not in the character set that it names") from None
+
+
+def _json(value: Any) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()
+
+
+async def _send_error(problem: Problem, send: Send) -> None:
+    code = _CODES.get(problem.error) or _CODES.get(problem.status, problem.status)
+    code = int(problem.error) if problem.error and problem.error.isdigit() else code
+    body = _json({"error_code": code, "message": problem.detail[:_MESSAGE_SHOWN]})
+    await _send(send, int(str(code)[:3]), body, MEDIA_TYPES[0], problem.headers)
+
+
+async def _send(
+    send: Send, status: int, body: bytes, media_type: str, more: Sequence[tuple[str, str]]
+) -> None:
+    content = [("content-type", media_type), ("content-length", str(len(body)))]
+    headers = [*content, *more] if body else more
+    encoded = [(name.lower().encode(), value.encode()) for name, value in headers]
+    await send({"type": "http.response.start", "status": status, "headers": encoded})
+    await send({"type": "http.response.body", "body": body})

@@ -1,0 +1,76 @@
+"""What the registry's requests wait for: the worker processes, and the other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.registry.records import RegistryRefusal
+from rivven.cluster.metadata.service import MetadataService
+from rivven.errors import RivvenError
+from rivven.log.worker_jobs import JobTooLong, WorkerFailed, WorkersBusy
+from rivven.log.workers import WorkerPool
+
+if TYPE_CHECKING:
+    from rivven.cluster.links import Membership
+
+SCHEMA_PROCESSES_MAX = 2
+"""Worker processes that parse and compare schemas. One principal occupies one of them."""
+
+SCHEMA_SECONDS_MAX = 15.0
+"""The time for parsing one schema, or for comparing two."""
+
+PATIENCE_SECONDS = 2.0
+"""How long a read waits for the newest state, before it looks at what this node has."""
+
+_ELECTION_SECONDS = 10.0
+
+
+class RegistryBackend:
+    """Belongs to the event loop, but may be made on a thread. A single node has no `membership`."""
+
+    def __init__(
+        self, metadata: MetadataService, membership: Membership | None, start_failed: Callable[[], None]
+    ) -> None:
+        self.metadata = metadata
+        self._membership = membership
+        # The registry has its own processes, because they run under a cap on memory.
+        self._workers = WorkerPool(
+            SCHEMA_PROCESSES_MAX, job_seconds_max=SCHEMA_SECONDS_MAX, start_failed=start_failed
+        )
+        self._catching_up = CatchUp(metadata)
+
+    async def close(self) -> None:
+        await self._workers.close()
+
+    async def work(self, job: str, *arguments: Any) -> Any:
+        """The value of one of `schemas.jobs`. Raises RegistryRefusal."""
+        try:
+            code, value = await self._workers.run(job, *arguments)
+        except JobTooLong:
+            raise RegistryRefusal(42209, f"The schema takes more than {SCHEMA_SECONDS_MAX:g} s") from None
+        except WorkersBusy:
+            raise RegistryRefusal(42901, "Too many of your schemas wait to be parsed") from None
+        except WorkerFailed as error:
+            raise RegistryRefusal(50001, f"The schema could not be examined: {error.message}") from None
+        if code:
+            raise RegistryRefusal(code, value)
+        return value
+
+    async def try_to_catch_up(self, seconds: float = PATIENCE_SECONDS) -> bool:
+        """Whether this node soon has all that was committed before the call."""
+        if self._membership is not None and self._membership.cut_off:
+            return False
+        try:
+            await self._catching_up.wait(seconds)
+        except (TimeoutError, RivvenError):
+            return False
+        return True
+
+    async def catch_up(self) -> None:
+        """As `try_to_catch_up`, but it waits for an election. Raises RegistryRefusal."""
+        if not await self.try_to_catch_up(_ELECTION_SECONDS):
+            raise RegistryRefusal(
+                50003, "This node has no quorum, and may have missed changes; ask another node"
+            )

@@ -1,0 +1,159 @@
+"""The console's view of the schema registry: its pages of subjects, and the schemas of messages.
+
+The registry's own code decides what the caller may read.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from pydantic import Field
+
+from rivven.api.rules import Filter, Reach
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion, in_context
+from rivven.cluster.metadata.service import MetadataService
+from rivven.features.registry.view import RegistryView
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
+from rivven.types import Operation
+
+SEARCH_SCHEMA_BYTES_MAX = 8 << 20
+"""The texts of the schemas with which one request decodes messages. Further messages stay raw."""
+
+_IDS_MAX = 10_000
+
+
+class SubjectQuery(Input):
+    name: str = Field(max_length=TEXT_LENGTH_MAX)
+
+
+class SubjectVersionQuery(SubjectQuery):
+    version: int = Field(ge=1, lt=2**31)
+
+
+class MessageSchemas:
+    """The schemas that one search has needed. One that the caller may not read is as unknown as any id."""
+
+    def __init__(self, root: MetadataService, call: AdminRequest, topic: str) -> None:
+        self._view = RegistryView(call, root)
+        self._topic = topic
+        self._bytes = 0
+        self.known: dict[int | bytes, tuple[tuple[Any, ...], dict[str, Any]] | None] = {}
+
+    def _index(self) -> SubjectIndex:
+        """The ids in an imported topic are the exporter's."""
+        return self._view.locate(f"{self._topic}-value")[0]
+
+    def exist(self) -> bool:
+        return bool(self._index().subjects)
+
+    async def look_up(self, ids: list[int | bytes]) -> bool:
+        """Whether any of them has been found."""
+        if len(self.known) > _IDS_MAX:
+            self.known = {named: schema for named, schema in self.known.items() if schema}
+        for named in ids:
+            self.known[named] = await self._find(named)
+        return any(self.known[named] for named in ids)
+
+    async def _find(self, named: int | bytes) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
+        view, index = self._view, self._index()
+        is_imported = index is not view.own
+        for schema in index.with_guid(named) if isinstance(named, bytes) else self._with_id(index, named):
+            uses = index.uses(schema)
+            if self._bytes > SEARCH_SCHEMA_BYTES_MAX or not (is_imported or await view.reaches(uses)):
+                continue
+            subjects = {subject async for subject in view.visible({use.subject for use in uses})}
+            own = subjects & {f"{self._topic}-key", f"{self._topic}-value"}
+            use = next((use for use in uses if use.subject in (own or subjects)), None)
+            place = {"subject": use.subject, "version": use.version} if use else {}
+            source = index.source(schema)
+            self._bytes += len(source.text) + sum(len(text) for _, text in source.references)
+            return tuple(source), {"type": schema.type, "id": schema.id, **place}
+        return None
+
+    def _with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:
+        """As for a client that names no context, the topic's subjects in other contexts count too."""
+        if found := index.by_id(number):
+            return [found]
+        schemas = [schema for context in index.last_ids if (schema := index.by_id(number, context))]
+        names = f"{self._topic}-key", f"{self._topic}-value"
+        return [
+            schema
+            for schema in schemas
+            if any(number in index.ids_of(in_context(schema.context, name)) for name in names)
+        ]
+
+
+def _row(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
+    return {
+        "version": version.version,
+        "id": version.id,
+        "type": index.schema_of(version).type,
+        "deleted": version.deleted,
+        "created_ms": version.created_ms,
+    }
+
+
+async def _list(root: MetadataService, call: AdminRequest) -> Raw:
+    call.access.about_oneself()  # An empty registry gives the gate nothing else to decide.
+    view = RegistryView(call, root)
+    visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
+    names, position = await paged(visible, str, call.query)
+    index, items = view.own, []
+    for name in names:
+        if versions := index.versions(name):
+            live = [version for version in versions if not version.deleted]
+            level = index.config(name)["compatibilityLevel"]
+            latest = _row(index, (live or versions)[-1])
+            items.append({"name": name, "versions": len(live), "latest": latest, "compatibility": level})
+    return answer(items=items, **position)
+
+
+def _located(root: MetadataService, call: AdminRequest) -> tuple[SubjectIndex, str, bool]:
+    """The registry of the subject that is asked for, its name there, and whether it is imported."""
+    view, named = RegistryView(call, root), in_context("", call.query.name)
+    view.require(Operation.DESCRIBE, named)
+    index, subject = view.locate(named)
+    if subject not in index.subjects:
+        raise not_found("there is no such subject")
+    return index, subject, index is not view.own
+
+
+async def _subject(root: MetadataService, call: AdminRequest) -> Raw:
+    """An importer sees the versions, but not the exporter's settings."""
+    index, subject, is_imported = _located(root, call)
+    versions = [_row(index, version) for version in reversed(index.versions(subject))]
+    if is_imported:
+        return answer(versions=versions)
+    level = index.config(subject)["compatibilityLevel"]
+    return answer(versions=versions, compatibility=level, mode=index.mode(subject))
+
+
+async def _version(root: MetadataService, call: AdminRequest) -> Raw:
+    index, subject, _ = _located(root, call)
+    if (version := index.subjects[subject].get(call.query.version)) is None:
+        raise not_found("there is no such version")
+    schema = index.schema_of(version)
+    return answer(
+        type=schema.type,
+        text=schema.text,
+        references=schema.references,
+        metadata=schema.metadata,
+        rule_set=schema.rule_set,
+    )
+
+
+def routes(root: MetadataService) -> list[Route]:
+    rights = Filter("the rights of the subject's topic")
+    return [
+        Route("GET", path, Reach.DATA, rights, partial(handler, root), summary, JSON, query=query)
+        for path, handler, summary, query in (
+            ("/subjects", _list, "Subjects of the registry", ListQuery),
+            ("/subject", _subject, "The versions of a subject", SubjectQuery),
+            ("/subject/version", _version, "The schema of a version", SubjectVersionQuery),
+        )
+    ]

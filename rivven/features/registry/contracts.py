@@ -1,0 +1,70 @@
+"""A schema's `metadata` and `ruleSet`. The registry stores and merges them, and clients run the rules."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from msgspec import Struct, to_builtins
+
+from rivven.cluster.metadata.registry.records import RegistryRefusal
+
+VERSION_PROPERTY = "confluent:version"
+"""The registry writes a version's number here, which makes its schema differ from all others."""
+
+
+class Metadata(Struct, omit_defaults=True):
+    tags: dict[str, list[str]] | None = None
+    properties: dict[str, str] | None = None
+    sensitive: list[str] | None = None
+
+
+ClientRule = dict[str, str | bool | list[str] | dict[str, str] | None]
+
+
+class RuleSet(Struct, omit_defaults=True, rename="camel"):
+    migration_rules: list[ClientRule] | None = None
+    domain_rules: list[ClientRule] | None = None
+    encoding_rules: list[ClientRule] | None = None
+    enable_at: str | None = None
+
+    def __post_init__(self) -> None:
+        for rules in (self.migration_rules, self.domain_rules, self.encoding_rules):
+            names = [rule.get("name") for rule in rules or ()]
+            if not all(name and isinstance(name, str) for name in names) or len(set(names)) < len(names):
+                raise RegistryRefusal(42210, "Each rule of a rule set needs a name of its own")
+
+
+def merged(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
+    """The JSON of all layers together, or the empty text. A later key or rule replaces one of its name."""
+    whole: dict[str, Any] = {}
+    for layer in layers:
+        for member, value in to_builtins(layer or {}).items():
+            if isinstance(value, dict):
+                whole[member] = whole.get(member, {}) | value
+            elif member == "sensitive":
+                whole[member] = sorted({*whole.get(member, ()), *value})
+            elif isinstance(value, list):
+                names = {str(rule.get("name")) for rule in value}
+                kept = [rule for rule in whole.get(member, ()) if str(rule.get("name")) not in names]
+                whole[member] = kept + [{k: v for k, v in rule.items() if v is not None} for rule in value]
+            else:
+                whole[member] = value
+    whole = {member: value for member, value in whole.items() if value}
+    return json.dumps(whole, sort_keys=True, separators=(",", ":"), ensure_ascii=False) if whole else ""
+
+
+def property_of(metadata: str, name: str) -> str | None:
+    found: str | None = json.loads(metadata or "{}").get("properties", {}).get(name)
+    return found
+
+
+def with_version(metadata: str, number: int | None) -> str:
+    """The metadata with this number as its version, or with None without any."""
+    whole = json.loads(metadata or "{}")
+    whole.setdefault("properties", {}).pop(VERSION_PROPERTY, None)
+    return merged(whole, None if number is None else {"properties": {VERSION_PROPERTY: str(number)}})
+
+
+def reserved_fields(metadata: str) -> set[str]:
+    return {name.strip() for name in (property_of(metadata, "confluent:reserved") or "").split(",")} - {""}

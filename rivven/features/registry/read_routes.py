@@ -1,0 +1,286 @@
+"""The registry's routes that read subjects and schemas."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+from uuid import UUID
+
+from rivven import __version__
+from rivven.api.cluster_ids import shown_cluster_id
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import (
+    RegistryRefusal,
+    StoredSchema,
+    SubjectVersion,
+    in_context,
+    split_subject,
+)
+from rivven.features.registry.imported import IMPORTED
+from rivven.features.registry.request import RegistryRequest, number_in
+from rivven.http.admin.routes import Raw, denied
+from rivven.schemas.schema import AVRO, SCHEMA_TYPES
+from rivven.types import Operation
+
+LISTING_BYTES_MAX = 16 << 20
+"""The texts in one answer of `GET /schemas`. A larger list has to be read in pages."""
+
+_EVERY_CONTEXT = ":*:"
+
+
+def schema_members(schema: StoredSchema) -> dict[str, Any]:
+    """What is empty is left out, and so is the type of an Avro schema."""
+    references = [{"name": r.name, "subject": r.subject, "version": r.version} for r in schema.references]
+    members = {
+        "guid": str(schema.guid),
+        "schemaType": None if schema.type == AVRO else schema.type,
+        "references": references,
+        "metadata": json.loads(schema.metadata or "{}"),
+        "ruleSet": json.loads(schema.rule_set or "{}"),
+        "schema": schema.text,
+    }
+    return {name: value for name, value in members.items() if value}
+
+
+def version_members(version: SubjectVersion, schema: StoredSchema) -> dict[str, Any]:
+    head = {"subject": version.subject, "version": version.version, "id": version.id}
+    return head | schema_members(schema) | ({"deleted": True} if version.deleted else {})
+
+
+async def formatted(request: RegistryRequest, index: SubjectIndex, schema: StoredSchema) -> str:
+    if not (name := request.text("format")):
+        return schema.text
+    return str(await request.backend.work("format_schema", tuple(index.source(schema)), name.lower()))
+
+
+async def describe(request: RegistryRequest, index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
+    schema = index.schema_of(version)
+    return version_members(version, schema) | {"schema": await formatted(request, index, schema)}
+
+
+# -- listings ------------------------------------------------------------------------------------------------
+
+
+async def nothing(request: RegistryRequest) -> Any:
+    return {}
+
+
+async def no_associations(request: RegistryRequest) -> Any:
+    """Serializers ask for them first, and name the subject after the topic if there are none."""
+    return []
+
+
+async def cluster_id(request: RegistryRequest) -> Any:
+    """The registry is part of the cluster, so both have the id that Kafka's clients see."""
+    shown = shown_cluster_id(request.backend.metadata.image.cluster_id, request.call.translation)
+    clusters = {"kafka-cluster": shown, "schema-registry-cluster": shown}
+    return {"id": "", "scope": {"path": [], "clusters": clusters}}
+
+
+async def server_version(request: RegistryRequest) -> Any:
+    """A build does not record its commit."""
+    return {"version": __version__, "commitId": "unknown"}
+
+
+async def schema_types(request: RegistryRequest) -> Any:
+    return SCHEMA_TYPES
+
+
+def _chosen(request: RegistryRequest, index: SubjectIndex, subject: str) -> list[SubjectVersion]:
+    if request.flag("deletedOnly", "deleted_only"):
+        return [version for version in index.versions(subject) if version.deleted]
+    return index.versions(subject) if request.flag("deleted") else index.live(subject)
+
+
+async def _subjects(request: RegistryRequest) -> list[str]:
+    """The readable subjects that begin with `subjectPrefix`."""
+    prefix = request.text("subjectPrefix", _EVERY_CONTEXT if request.context is None else "")
+    everywhere = prefix.startswith(_EVERY_CONTEXT)
+    context, begin = split_subject(in_context(request.context or "", prefix.removeprefix(_EVERY_CONTEXT)))
+    found = []
+    async for subject in request.visible(sorted(request.own.subjects)):
+        within, name = split_subject(subject)
+        if (everywhere or within == context) and name.startswith(begin) and not request.import_of(subject):
+            found.append(subject)
+    return found
+
+
+async def list_subjects(request: RegistryRequest) -> Any:
+    subjects, own = await _subjects(request), request.own
+    live = {name for name in subjects if any(not v.deleted for v in own.subjects.get(name, {}).values())}
+    if request.flag("deletedOnly", "deleted_only"):
+        return request.page([name for name in subjects if name not in live])
+    return request.page([name for name in subjects if name in live or request.flag("deleted")])
+
+
+async def list_contexts(request: RegistryRequest) -> Any:
+    found = {
+        split_subject(subject)[0] or "." async for subject in request.visible(list(request.own.subjects))
+    }
+    return request.page(
+        sorted(name for name in found | {"."} if name.startswith(request.text("contextPrefix")))
+    )
+
+
+async def list_schemas(request: RegistryRequest) -> Any:
+    if request.flag("aliases") or request.text("ruleType"):
+        raise RegistryRefusal(400, "This list has neither aliases nor a filter by ruleType")
+    subjects, own, first = await _subjects(request), request.own, -1 if request.flag("latestOnly") else 0
+    versions = request.page([version for name in subjects for version in _chosen(request, own, name)[first:]])
+    schemas = [own.schema_of(version) for version in versions]
+    if (
+        sum(1024 + len(each.text) + len(each.metadata) + len(each.rule_set) for each in schemas)
+        > LISTING_BYTES_MAX
+    ):
+        raise RegistryRefusal(42209, "The list is too large; read it in pages, with offset and limit")
+    return list(map(version_members, versions, schemas))
+
+
+# -- by subject ----------------------------------------------------------------------------------------------
+
+
+async def list_versions(request: RegistryRequest) -> Any:
+    index, subject = request.locate(request.subject)
+    index.find(subject, -1, deleted=request.flag("deleted", "deletedOnly", "deleted_only"))
+    return request.page([version.version for version in _chosen(request, index, subject)])
+
+
+async def _version(request: RegistryRequest) -> tuple[SubjectIndex, SubjectVersion]:
+    """A version is also readable through a subject that refers to it, because its readers need it."""
+    number, named = request.version, request.subject
+    there = request.own.subjects.get(named, {}).get(number)
+    if there is None or request.sees(named) or not await request.reaches([there]):
+        request.require(Operation.DESCRIBE, named)
+    index, subject = request.locate_anywhere()
+    return index, index.find(subject, number, deleted=request.flag("deleted"))
+
+
+async def get_version(request: RegistryRequest) -> Any:
+    return await describe(request, *await _version(request))
+
+
+async def get_version_text(request: RegistryRequest) -> Any:
+    return Raw((await get_version(request))["schema"].encode())
+
+
+async def referenced_by(request: RegistryRequest) -> Any:
+    index, subject = request.locate(request.subject)
+    version = index.find(subject, request.version, deleted=True)
+    uses = [use for schema in index.referrers(version) for use in index.uses(schema) if not use.deleted]
+    return request.page(sorted({use.id for use in await _readable(request, uses)}))
+
+
+async def latest_with_metadata(request: RegistryRequest) -> Any:
+    index, subject = request.locate(request.subject)
+    wanted = dict(zip(request.query.get("key", ()), request.query.get("value", ()), strict=False))
+    index.find(subject, -1, deleted=request.flag("deleted"))
+    for version in reversed(_chosen(request, index, subject)):
+        properties = json.loads(index.schema_of(version).metadata or "{}").get("properties", {})
+        if wanted.items() <= properties.items():
+            return await describe(request, index, version)
+    raise RegistryRefusal(40403, "Schema not found")
+
+
+# -- by id ---------------------------------------------------------------------------------------------------
+
+
+async def _readable(request: RegistryRequest, uses: Sequence[SubjectVersion]) -> list[SubjectVersion]:
+    subjects = {subject async for subject in request.visible({use.subject for use in uses})}
+    return [use for use in uses if use.subject in subjects]
+
+
+async def _first_readable(
+    request: RegistryRequest, schemas: Sequence[StoredSchema], imports: Sequence[SubjectIndex], name: object
+) -> tuple[SubjectIndex, StoredSchema]:
+    """One of the caller's own `schemas`, or else the one on which all `imports` agree. `name` finds it."""
+    own = request.own
+    for schema in schemas:
+        if await request.reaches(own.uses(schema)):
+            return own, schema
+    found = {}
+    for index in imports:
+        if other := index.by_id(name) if isinstance(name, int) else index.by_guid(UUID(str(name)).bytes):
+            found[other.digest] = index, other
+    if len(found) == 1:
+        return found.popitem()[1]
+    if found:
+        advice = f"name the subject, or end the registry's URL with /contexts/{IMPORTED}TOPIC"
+        raise RegistryRefusal(40403, f"Schema {name} differs between imported topics: {advice}")
+    for use in [use for schema in schemas for use in own.uses(schema)][:1]:
+        request.require(Operation.DESCRIBE, use.subject)  # The audit trail hears of the denial.
+        raise denied()
+    raise RegistryRefusal(40403, f"Schema {name} not found")
+
+
+async def _by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
+    """The parameter `subject` chooses the context, or the import, whose id it is."""
+    if (number := number_in(request.call.path["id"])) is None:
+        raise RegistryRefusal(404, "HTTP 404 Not Found")
+    named = request.unaliased(in_context(request.context or "", request.text("subject")))
+    index, subject = request.locate(named)
+    context = split_subject(subject)[0]
+    schema = index.by_id(number, context)
+    if index is not request.own:
+        if schema is None:
+            raise RegistryRefusal(40403, f"Schema {number} not found")
+        return index, schema
+    others = [split_subject(each)[0] for each in request.namesakes(named) if number in index.ids_of(each)]
+    schemas = [found for each in others or [context] if (found := index.by_id(number, each))]
+    elsewhere = not context and request.context is None and subject not in index.subjects
+    return await _first_readable(
+        request, schemas, [*request.imports_with(number)] if elsewhere else [], number
+    )
+
+
+async def _by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
+    try:
+        guid = UUID(request.call.path["guid"])
+    except ValueError:
+        raise RegistryRefusal(40403, "Schema not found") from None
+    imports = [*request.imports_with(guid=guid.bytes)]
+    return await _first_readable(request, request.own.with_guid(guid.bytes), imports, guid)
+
+
+async def get_by_id(request: RegistryRequest) -> Any:
+    index, schema = await _by_id(request)
+    highest = {"maxId": index.last_ids[schema.context]} if request.flag("fetchMaxId") else {}
+    return schema_members(schema) | highest | {"schema": await formatted(request, index, schema)}
+
+
+async def get_text_by_id(request: RegistryRequest) -> Any:
+    return Raw((await formatted(request, *await _by_id(request))).encode())
+
+
+async def get_by_guid(request: RegistryRequest) -> Any:
+    index, schema = await _by_guid(request)
+    return schema_members(schema) | {"schema": await formatted(request, index, schema)}
+
+
+async def ids_of_guid(request: RegistryRequest) -> Any:
+    """The id in each context where the caller may read the schema. An import counts as a context."""
+    guid, own = (await _by_guid(request))[1].guid.bytes, request.own
+    found = {
+        (each.context or ".", each.id)
+        for each in own.with_guid(guid)
+        if await request.reaches(own.uses(each))
+    }
+    for index in request.imports_with(guid=guid):
+        for each in index.with_guid(guid):
+            alias = request.import_of(index.uses(each)[0].subject)
+            found.add((each.context or f"{IMPORTED}{alias}", each.id))
+    return [{"context": context, "id": number} for context, number in sorted(found)]
+
+
+async def _uses(request: RegistryRequest) -> list[SubjectVersion]:
+    index, schema = await _by_id(request)
+    uses = [use for use in index.uses(schema) if not use.deleted or request.flag("deleted")]
+    return await _readable(request, uses)
+
+
+async def subjects_of_id(request: RegistryRequest) -> Any:
+    return request.page(sorted({use.subject for use in await _uses(request)}))
+
+
+async def versions_of_id(request: RegistryRequest) -> Any:
+    return request.page([{"subject": use.subject, "version": use.version} for use in await _uses(request)])

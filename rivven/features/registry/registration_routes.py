@@ -1,0 +1,380 @@
+"""The registry's routes that take a schema: register it, look it up, or test its compatibility."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any
+from uuid import UUID
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import (
+    IMPORT,
+    RegisterSchema,
+    RegistryRefusal,
+    SchemaReference,
+    StoredSchema,
+    SubjectVersion,
+    in_context,
+    split_subject,
+)
+from rivven.cluster.metadata.registry.subjects import REVISION_MOVED
+from rivven.features.registry.contracts import (
+    VERSION_PROPERTY,
+    Metadata,
+    RuleSet,
+    merged,
+    property_of,
+    reserved_fields,
+    with_version,
+)
+from rivven.features.registry.read_routes import describe, schema_members
+from rivven.features.registry.request import SUBJECT_BYTES_MAX, RegistryRequest
+from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_TYPES, SchemaSource
+from rivven.types import Operation, ResourceType
+
+NEEDED_SCHEMAS_MAX = 1_000
+"""The schemas that one schema refers to, also through others."""
+
+NEEDED_BYTES_MAX = 8 << 20
+"""Their texts together."""
+
+TRIES_MAX = 100
+"""How often a registration starts again, because another one has changed the subject."""
+
+_REASONS_SHOWN = 50
+_OLD_SCHEMA_SHOWN = 2_000
+_VERSION_CHARACTERS = 60
+"""What the version's property can add to the metadata."""
+_CONTRACT_SETTINGS = frozenset(("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet"))
+_SIDE = re.compile(r"\b([Tt]he) (reader|writer)(?:'s schema| schema)?\b")
+
+
+class OfferedSchema(Struct, rename="camel"):
+    schema: str | None = None
+    schema_type: str | None = None
+    references: list[SchemaReference] | None = None
+    metadata: Metadata | None = None
+    rule_set: RuleSet | None = None
+    id: int | None = None
+    version: int | None = None
+    guid: UUID | None = None
+    schema_tags_to_add: list[Any] | None = None
+    schema_tags_to_remove: list[Any] | None = None
+    propagate_schema_tags: bool | None = None
+
+
+class CandidateSchema:
+    """The schema of a request. It keeps what workers have found out, so that a second try is cheap."""
+
+    def __init__(self, request: RegistryRequest) -> None:
+        self._request = request
+        offered = self.offered = request.document(OfferedSchema, 42201)
+        if offered.schema_tags_to_add or offered.schema_tags_to_remove or offered.propagate_schema_tags:
+            members = "schemaTagsToAdd, schemaTagsToRemove and propagateSchemaTags"
+            raise RegistryRefusal(42201, f"{members} are not supported; write the tags into the schema")
+        self._normalize = False
+        self._hashed = sha256()
+        self._results: dict[Any, Any] = {}
+        self.source = SchemaSource(AVRO, "")
+
+    async def forms(self, index: SubjectIndex, subject: str) -> tuple[StoredSchema, StoredSchema]:
+        """The schema as it was given, and with the metadata and rules that a new version would get."""
+        offered, config, context = self.offered, index.config(subject), split_subject(subject)[0]
+        latest = next((index.schema_of(version) for version in index.live(subject)[-1:]), None)
+        if not offered.schema and latest and (offered.metadata is not None or offered.rule_set is not None):
+            kind, text, references = latest.type, latest.text, latest.references
+        else:
+            kind, text = (offered.schema_type or AVRO).upper(), offered.schema or ""
+            references = await self._references(index, subject)
+        given = StoredSchema(context, -1, UUID(int=0), "", kind, text, references)
+        _check_size(given)
+        if kind not in SCHEMA_TYPES or not text.strip():
+            problem = "Empty schema" if kind in SCHEMA_TYPES else f"Invalid schema type {kind[:40]}"
+            raise RegistryRefusal(42201, problem)
+        needed, source = _digests_needed(index, given), index.source(given)
+        normalize = self._normalize = self._request.flag("normalize") or bool(config.get("normalize"))
+        text, identity, flaw = await self._once(
+            (normalize, given, needed), "parse_schema", tuple(source), normalize
+        )
+        # Producers go on sending a flawed schema after it has been imported.
+        texts = (index.schema_of(version).text for version in index.live(subject))
+        strict = index.mode(subject) != IMPORT and config.get("validateNewSchemas", True)
+        if flaw and strict and text not in texts:
+            raise RegistryRefusal(42201, flaw)
+        self.source = source._replace(text=text)
+        metadata, rules = merged(offered.metadata), merged(offered.rule_set)
+        given = full = replace(given, text=text, metadata=metadata, rule_set=rules)
+        if index.mode(subject) != IMPORT:
+            full = _with_contract(given, offered, latest, config)
+        _check_size(full)
+        named = sorted((each.name, each.subject, each.version) for each in references)
+        self._hashed = sha256(json.dumps([kind, identity, named, needed]).encode())
+        return self._identified(given), self._identified(full)
+
+    def _identified(self, schema: StoredSchema) -> StoredSchema:
+        digest = self._hashed.copy()
+        digest.update(json.dumps([schema.metadata, schema.rule_set]).encode())
+        return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
+
+    def numbered(self, form: StoredSchema, number: int | None) -> StoredSchema:
+        """One of the `forms` with this version in its metadata, or with None without any."""
+        return self._identified(replace(form, metadata=with_version(form.metadata, number)))
+
+    def having(
+        self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
+    ) -> list[SubjectVersion]:
+        """The versions with this form, the newest first. Then those that differ only by their own number."""
+        stored = [(version, index.schema_of(version)) for version in reversed(versions)]
+        if same := [version for version, schema in stored if schema.digest == form.digest]:
+            return same
+        if (named := property_of(form.metadata, VERSION_PROPERTY)) is not None:
+            plain = self.numbered(form, None).digest
+            return [each for each, schema in stored if str(each.version) == named and schema.digest == plain]
+        for version, schema in stored:
+            added = len(schema.metadata) - len(form.metadata)
+            near = 0 < added < _VERSION_CHARACTERS and schema.rule_set == form.rule_set
+            if near and schema.digest == self.numbered(form, version.version).digest:
+                return [version]
+        return []
+
+    async def resolving_to(
+        self, index: SubjectIndex, versions: Sequence[SubjectVersion], *forms: StoredSchema
+    ) -> list[SubjectVersion]:
+        """The newest version that has this Avro schema in parts. Generated classes send it in one piece."""
+        if forms[0].type != AVRO or forms[0].references:
+            return []
+        contracts = [(form.metadata, form.rule_set) for form in forms]
+        for version, old in [(version, index.schema_of(version)) for version in reversed(versions)]:
+            if old.type == AVRO and old.references and (old.metadata, old.rule_set) in contracts:
+                arguments = tuple(index.source(old)), forms[0].text, self._normalize
+                if await self._once((old.digest, *arguments[1:]), "resolves_to", *arguments):
+                    return [version]
+        return []
+
+    async def _references(self, index: SubjectIndex, subject: str) -> tuple[SchemaReference, ...]:
+        """A reference that the caller may not read counts as missing, or its text would become readable."""
+        offered, context, found = self.offered.references or [], split_subject(subject)[0], []
+        if len(offered) > REFERENCES_MAX:
+            raise RegistryRefusal(42209, f"A schema has at most {REFERENCES_MAX} references")
+        for reference in offered:
+            if not reference.name or max(len(reference.name), len(reference.subject)) > SUBJECT_BYTES_MAX:
+                raise RegistryRefusal(42201, f"A reference has a name of 1 to {SUBJECT_BYTES_MAX} characters")
+            latest = (
+                index.live(in_context(context, reference.subject))[-1:] if reference.version == -1 else []
+            )
+            target = latest[0] if latest else index.referenced(context, reference)
+            usable = target and (not target.deleted or index.mode(subject) == IMPORT)
+            if not (
+                target
+                and usable
+                and (index is not self._request.own or await self._request.reaches([target]))
+            ):
+                named = f'subject "{reference.subject}" and version {reference.version}'
+                raise RegistryRefusal(42201, f"Invalid schema: No schema reference found for {named}")
+            found.append(replace(reference, version=target.version))
+        return tuple(found)
+
+    async def _once(self, key: Any, job: str, *arguments: Any) -> Any:
+        if key not in self._results:
+            self._results[key] = await self._request.backend.work(job, *arguments)
+        return self._results[key]
+
+    async def incompatibilities(
+        self, index: SubjectIndex, subject: str, schema: StoredSchema, versions: Sequence[SubjectVersion]
+    ) -> list[str]:
+        """What the subject's level has against the schema. It ends at the newest version that objects."""
+        config = index.config(subject)
+        level, lenient = config["compatibilityLevel"], config.get("compatibilityPolicy") == "LENIENT"
+        earlier = [(version, index.schema_of(version)) for version in versions if level != "NONE"]
+        if group := config.get("compatibilityGroup"):
+            own = property_of(schema.metadata, group)
+            earlier = [each for each in earlier if property_of(each[1].metadata, group) == own]
+        if config.get("validateFields") and (
+            reasons := await self._against_reserved(index, schema, versions)
+        ):
+            return reasons
+        for version, old in reversed(earlier if level.endswith("_TRANSITIVE") else earlier[-1:]):
+            new, before, reasons = tuple(self.source), tuple(index.source(old)), []
+            if old.type != schema.type:
+                reasons = [f"Incompatible because of different schema type: {schema.type} after {old.type}"]
+            for skipped, pair, sides in (
+                ("FORWARD", (new, before), ("new", "old")),
+                ("BACKWARD", (before, new), ("old", "new")),
+            ):
+                if old.type == schema.type and not level.startswith(skipped):
+                    key = schema.digest, old.digest, skipped, lenient
+                    found = await self._once(key, "compare_schemas", *pair, lenient)
+                    reasons += [_by_age(reason, *sides) for reason in found[:_REASONS_SHOWN]]
+            if reasons:
+                reasons.append(f"{{oldSchemaVersion: {version.version}}}")
+                if self._request.sees(self._request.subject):
+                    rest = "..." * (len(old.text) > _OLD_SCHEMA_SHOWN)
+                    reasons.append(f"{{oldSchema: '{old.text[:_OLD_SCHEMA_SHOWN]}{rest}'}}")
+                return [*reasons, f"{{compatibility: '{level}'}}"]
+        return []
+
+    async def _against_reserved(
+        self, index: SubjectIndex, schema: StoredSchema, versions: Sequence[SubjectVersion]
+    ) -> list[str]:
+        """A name that the metadata reserves stays reserved, and no field at the top may have it."""
+        reserved = reserved_fields(schema.metadata)
+        before = reserved_fields(index.schema_of(versions[-1]).metadata) if versions else set()
+        fields = await self._once(self.source, "field_names", tuple(self.source)) if reserved else ()
+        reasons = [
+            f"RESERVED_FIELD_REMOVED: the new schema has the reserved field {name} removed from its metadata"
+            for name in sorted(before - reserved)
+        ] + [
+            f"FIELD_CONFLICTS_WITH_RESERVED_FIELD: a field conflicts with the reserved field {name}"
+            for name in sorted(reserved.intersection(fields))
+        ]
+        return reasons[:_REASONS_SHOWN]
+
+
+def _by_age(reason: str, reader: str, writer: str) -> str:
+    """The formats speak of reader and writer, and people of the new schema and the old."""
+    return _SIDE.sub(lambda found: f"{found[1]} {reader if found[2] == 'reader' else writer} schema", reason)
+
+
+def _check_size(schema: StoredSchema) -> None:
+    if len((schema.text + schema.metadata + schema.rule_set).encode()) > SCHEMA_BYTES_MAX:
+        raise RegistryRefusal(42209, f"A schema has at most {SCHEMA_BYTES_MAX >> 10} KiB")
+
+
+def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...]:
+    """The digests of all that a schema refers to. Raises RegistryRefusal if that is too much."""
+    digests: dict[str, str] = {}
+    size = 0
+    for count, (name, version) in enumerate(index.needs(schema.context, schema.references), 1):
+        needed = index.schema_of(version)
+        digests.setdefault(name, needed.digest)
+        if (size := size + len(needed.text)) > NEEDED_BYTES_MAX or count > NEEDED_SCHEMAS_MAX:
+            bound = f"{NEEDED_SCHEMAS_MAX} schemas with {NEEDED_BYTES_MAX >> 20} MiB"
+            raise RegistryRefusal(42209, f"The references of a schema lead to at most {bound}")
+    return tuple(sorted(digests.values()))
+
+
+def _with_contract(
+    given: StoredSchema, offered: OfferedSchema, latest: StoredSchema | None, config: dict[str, Any]
+) -> StoredSchema:
+    """Metadata and rules that a request leaves out are those of the latest version."""
+    metadata = latest.metadata if latest and offered.metadata is None else given.metadata
+    rules = latest.rule_set if latest and offered.rule_set is None else given.rule_set
+    return replace(
+        given,
+        metadata=merged(
+            config.get("defaultMetadata"), json.loads(metadata or "{}"), config.get("overrideMetadata")
+        ),
+        rule_set=merged(
+            config.get("defaultRuleSet"), json.loads(rules or "{}"), config.get("overrideRuleSet")
+        ),
+    )
+
+
+async def _registered(
+    candidate: CandidateSchema, own: SubjectIndex, subject: str, given: StoredSchema, full: StoredSchema
+) -> list[SubjectVersion]:
+    """The versions that make a registration needless."""
+    offered, live = candidate.offered, own.live(subject)
+    if offered.id is not None and offered.id >= 0:
+        return candidate.having(own, live, given) or candidate.having(own, live, full)
+    if (offered.version or 0) > 0:
+        return []
+    if offered.version == -1:  # The sender wants the schema to be the latest version.
+        inherited = candidate.having(own, live[-1:], full)
+        numbered = [v for v in inherited if property_of(own.schema_of(v).metadata, VERSION_PROPERTY)]
+        return numbered or candidate.having(own, live[-1:], given)
+    if _CONTRACT_SETTINGS.isdisjoint(own.config(subject)):
+        found = candidate.having(own, live, given) or candidate.having(own, live, full)
+    else:  # Old records may need the schema as it was given, but a new contract makes a new version.
+        found = candidate.having(own, live, full) or candidate.having(own, live[:-1], given)
+    return found or await candidate.resolving_to(own, live, given, full)
+
+
+async def register(request: RegistryRequest) -> Any:
+    candidate, subject = CandidateSchema(request), request.subject
+    request.check_name(subject)
+    for _ in range(TRIES_MAX):
+        try:
+            version, schema = await _register(request, candidate, subject)
+        except RegistryRefusal as refusal:
+            if refusal.code != REVISION_MOVED:
+                raise
+            await request.backend.catch_up()
+        else:
+            request.call.outcome = {"id": version.id, "version": version.version}
+            answer = {"id": version.id, "version": version.version} | schema_members(schema)
+            # Clients cache this under the id, and those that send a descriptor cannot read a text.
+            sent = candidate.offered.schema if schema.type == PROTOBUF else None
+            return answer | ({"schema": sent} if sent else {})
+    raise RegistryRefusal(50002, f"Subject {subject} is being changed by others; try again")
+
+
+async def _register(
+    request: RegistryRequest, candidate: CandidateSchema, subject: str
+) -> tuple[SubjectVersion, StoredSchema]:
+    own, offered = request.own, candidate.offered
+    before = own.revision(subject, ())
+    given, schema = await candidate.forms(own, subject)
+    revision = own.revision(subject, schema.references)
+    if before != own.revision(subject, ()) or candidate.source.references != own.source(schema).references:
+        raise RegistryRefusal(REVISION_MOVED, "")
+    schema_id, number = -1 if offered.id is None else max(-1, offered.id), max(0, offered.version or 0)
+    found = await _registered(candidate, own, subject, given, schema)
+    if before != own.revision(subject, ()):
+        raise RegistryRefusal(REVISION_MOVED, "")
+    for version in found:
+        if schema_id in (-1, version.id) and number in (0, version.version):
+            return version, own.schema_of(version)
+    own.check_mode(subject, with_id=schema_id >= 0)
+    if schema_id >= 0:
+        request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
+        schema = replace(schema, id=schema_id, guid=offered.guid or schema.guid)
+    elif reasons := await candidate.incompatibilities(own, subject, schema, own.live(subject)):
+        refusal = f'Schema being registered is incompatible with an earlier schema for subject "{subject}"'
+        raise RegistryRefusal(409, f"{refusal}, details: [{'; '.join(reasons)}]")
+    elif offered.version or property_of(schema.metadata, VERSION_PROPERTY) is not None:
+        schema = candidate.numbered(schema, max(own.subjects.get(subject, (0,))) + 1)
+    made: SubjectVersion = await request.submit(RegisterSchema(subject, revision, schema, number))
+    return made, request.own.by_id(made.id, schema.context) or schema
+
+
+async def look_up(request: RegistryRequest) -> Any:
+    (index, subject), deleted = request.locate_anywhere(), request.flag("deleted")
+    index.find(subject, -1, deleted=deleted)
+    candidate = CandidateSchema(request)
+    if candidate.offered.schema is None:
+        raise RegistryRefusal(40403, "Schema not found")
+    given, full = await candidate.forms(index, subject)
+    versions = index.versions(subject) if deleted else index.live(subject)
+    first, second = (given, full) if _CONTRACT_SETTINGS.isdisjoint(index.config(subject)) else (full, given)
+    found = candidate.having(index, versions, first) or candidate.having(index, versions, second)
+    for version in found or await candidate.resolving_to(index, versions, given, full):
+        if index.subjects.get(subject, {}).get(version.version) == version:  # It may have gone meanwhile.
+            return await describe(request, index, version)
+    raise RegistryRefusal(40403, "Schema not found")
+
+
+async def check_compatibility(request: RegistryRequest) -> Any:
+    """Everything is compatible with the latest version of a subject that has none."""
+    (index, subject), verbose = request.locate(request.subject), request.flag("verbose")
+    number = request.version if "version" in request.call.path else None
+    if number not in (None, -1) and all(version.version != number for version in index.live(subject)):
+        raise RegistryRefusal(40402, f"Version {number} not found.")
+    candidate = CandidateSchema(request)
+    try:
+        _, schema = await candidate.forms(index, subject)
+    except RegistryRefusal as refusal:
+        if refusal.code != 42201 or not verbose:
+            raise
+        return {"is_compatible": False, "messages": [refusal.message]}
+    versions = index.live(subject)
+    if number is not None and versions:
+        versions = [index.find(subject, number)]
+    reasons = await candidate.incompatibilities(index, subject, schema, versions)
+    return {"is_compatible": not reasons} | ({"messages": reasons} if verbose else {})

@@ -1,0 +1,127 @@
+"""One request to the registry: its parameters, and the subject that it names."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+from msgspec import MsgspecError, ValidationError, json
+
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import (
+    RegistryRefusal,
+    in_context,
+    split_subject,
+)
+from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
+from rivven.features.registry.backend import RegistryBackend
+from rivven.features.registry.imported import IMPORTED
+from rivven.features.registry.view import RegistryView
+from rivven.http.admin.routes import AdminRequest
+
+SUBJECT_BYTES_MAX = 512
+"""A subject's name with its context."""
+
+_CONTEXT = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
+_NUMBER = re.compile(r"-?[0-9]{1,10}")
+
+T = TypeVar("T")
+
+
+class RegistryRequest(RegistryView):
+    """`context` is the one that the path names, and `named` the subject or scope as the caller gave it."""
+
+    def __init__(
+        self,
+        call: AdminRequest,
+        backend: RegistryBackend,
+        query: Mapping[str, Sequence[str]],
+        context: str | None,
+    ) -> None:
+        super().__init__(call, backend.metadata)
+        self.backend, self.query, self.context = backend, query, context
+        self.named = call.path.get("subject", in_context(context or "", ""))
+        self.body = b""
+
+    async def submit(self, command: Any) -> Any:
+        code, value = await self.metadata.submit(command)
+        if code:
+            raise RegistryRefusal(code, value)
+        return value
+
+    # -- parameters ------------------------------------------------------------------------------------------
+
+    def text(self, name: str, default: str = "") -> str:
+        return self.query.get(name, (default,))[0]
+
+    def flag(self, *names: str) -> bool:
+        return any(self.text(name).lower() in ("true", "1") for name in names)
+
+    def page(self, items: Sequence[T]) -> Sequence[T]:
+        offset, limit = number_in(self.text("offset") or "0"), number_in(self.text("limit") or "-1")
+        if offset is None or limit is None:
+            raise RegistryRefusal(400, "offset and limit are whole numbers")
+        rest = items[max(0, offset) :]
+        return rest if limit <= 0 else rest[:limit]
+
+    @property
+    def version(self) -> int:
+        """The version in the path. The latest is -1."""
+        text = self.call.path["version"].strip()
+        number = -1 if text.lower() == "latest" else number_in(text)
+        if number is None or not (number == -1 or 0 < number <= NUMBER_MAX):
+            reason = 'Allowed values are between [1, 2^31-1] and the string "latest"'
+            raise RegistryRefusal(
+                42202, f"The specified version '{text}' is not a valid version id. {reason}"
+            )
+        return number
+
+    def document(self, shape: type[T], code: int) -> T:
+        """The body, whose unknown members are ignored. `code` is for JSON of another shape."""
+        try:
+            return json.decode(self.body or b"null", type=shape, strict=False)
+        except ValidationError as error:
+            raise RegistryRefusal(code, f"Invalid request: {error}") from None
+        except (MsgspecError, UnicodeError, RecursionError):
+            raise RegistryRefusal(400, "The body is not JSON") from None
+
+    # -- subjects --------------------------------------------------------------------------------------------
+
+    @property
+    def subject(self) -> str:
+        """The subject in the path, or the one for which it is an alias."""
+        return self.unaliased(self.named)
+
+    def unaliased(self, subject: str) -> str:
+        context, name = split_subject(subject)
+        alias = self.own.config(subject).get("alias") if name and subject in self.own.settings else None
+        return in_context(context, alias) if alias and self.import_of(subject) is None else subject
+
+    def namesakes(self, subject: str) -> list[str]:
+        """A client that names no context finds its subject in the others, if the default one lacks it.
+
+        They have the same rights, which are those of the topic.
+        """
+        own, (context, name) = self.own, split_subject(subject)
+        if context or self.context is not None or subject in own.subjects or self.import_of(subject):
+            return []
+        return sorted(other for each in own.last_ids if (other := in_context(each, name)) in own.subjects)
+
+    def locate_anywhere(self) -> tuple[SubjectIndex, str]:
+        """As `locate`, for the subject in the path or the first of its `namesakes`."""
+        return self.locate(next(filter(self.own.live, self.namesakes(self.subject)), self.subject))
+
+    def check_name(self, subject: str, *, scope: bool = False) -> None:
+        """Raises RegistryRefusal unless something may be stored under this name. A scope may be a context."""
+        context, name = split_subject(subject)
+        legal = subject.isprintable() and _CONTEXT.fullmatch(context) and not context.startswith(IMPORTED)
+        # These names stand for all subjects, in listings, settings and the audit trail.
+        if name in ("*", "__GLOBAL") or name.startswith(":*:") or (name and context == ".__GLOBAL"):
+            legal = False
+        if not legal or not (name or scope) or len(subject.encode()) > SUBJECT_BYTES_MAX:
+            raise RegistryRefusal(42208, f"The specified subject {subject[:100]!r} is not valid")
+
+
+def number_in(text: str) -> int | None:
+    return int(text) if _NUMBER.fullmatch(text) else None

@@ -1,0 +1,120 @@
+"""The subjects that a caller reaches, its own and imported ones, and its rights on them."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import AsyncIterator, Iterable, Iterator
+
+from rivven.cluster.metadata.registry.index import SubjectIndex
+from rivven.cluster.metadata.registry.records import (
+    StoredSchema,
+    SubjectVersion,
+    split_subject,
+    topic_of_subject,
+)
+from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.sharing import export_behind
+from rivven.core.turns import this_turn
+from rivven.features.registry.imported import IMPORTED, PARTS, imported_index
+from rivven.http.admin.routes import AdminRequest, denied
+from rivven.protocol.namespaces import local, realm_of
+from rivven.types import Operation, ResourceType
+
+
+class RegistryView:
+    """`root` is the metadata of the cluster, and `metadata` that of the caller's namespace."""
+
+    def __init__(self, call: AdminRequest, root: MetadataService) -> None:
+        self.call, self._root = call, root
+        self.metadata = root if call.realm is None else call.realm.metadata
+
+    @property
+    def own(self) -> Subjects:
+        """The registry of the caller's namespace. A snapshot replaces it, so get it again after a wait."""
+        return self.metadata.image.of(Subjects)
+
+    def import_of(self, subject: str) -> str | None:
+        """The alias of the imported topic to which a subject belongs, if it does."""
+        context, name = split_subject(subject)
+        if context.startswith(IMPORTED):
+            alias = context.removeprefix(IMPORTED).partition("~")[0]
+        elif context or (alias := topic_of_subject(name)) == name:
+            return None
+        names = self.call.translation
+        return alias if names is not None and names.stored_topic(alias) in names.aliases else None
+
+    def locate(self, subject: str) -> tuple[SubjectIndex, str]:
+        """The registry that holds a subject, and its name there. That of an import needs Describe on it."""
+        if (alias := self.import_of(subject)) is None:
+            return self.own, subject
+        self.require(Operation.DESCRIBE, subject)
+        return self._imported(alias), subject.removeprefix(f":{IMPORTED}{alias}:")
+
+    def imports_with(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
+        """The registry of each readable import whose subjects have this id or GUID."""
+        for stored, alias in self.call.translation.aliases.items() if self.call.translation else ():
+            if (exporter := self._exporter(stored)) is None:
+                continue
+            schemas = [*exporter.with_guid(guid), exporter.by_id(schema_id)]
+            ids = {schema.id for schema in schemas if schema and not schema.context}
+            used = ids and any(ids & exporter.ids_of(f"{local(stored)}-{part}") for part in PARTS)
+            if used and self.sees(f"{alias}-value"):
+                yield self._imported(alias)
+
+    def _exporter(self, stored: str) -> Subjects | None:
+        image = self._root.image
+        if export_behind(image, self.call.chosen, stored) is None:
+            return None
+        return image.realms.images[realm_of(stored)].of(Subjects)
+
+    def _imported(self, alias: str) -> SubjectIndex:
+        stored = self._stored(alias)
+        if (exporter := self._exporter(stored)) is None or self.call.realm is None:
+            raise denied()
+        # The exporter is the key, so that a registry which is erased or replaced takes its copies along.
+        kept = self.call.realm.parts.setdefault("imported schemas", weakref.WeakKeyDictionary())
+        by_topic = kept.setdefault(exporter, {})
+        if by_topic.get(stored, (None,))[0] != (exporter.version, alias):
+            by_topic[stored] = (exporter.version, alias), imported_index(exporter, local(stored), alias)
+        index: SubjectIndex = by_topic[stored][1]
+        return index
+
+    # -- rights ----------------------------------------------------------------------------------------------
+
+    def _stored(self, topic: str) -> str:
+        return topic if self.call.translation is None else self.call.translation.stored_topic(topic)
+
+    def _topic(self, subject: str) -> str:
+        if (alias := self.import_of(subject)) is not None:
+            return self._stored(alias)
+        return self.call.stored(topic_of_subject(subject))
+
+    def require(self, operation: Operation, subject: str) -> None:
+        """Raises the 403 problem unless the caller may do this to the subject's topic."""
+        self.call.require(operation, ResourceType.TOPIC, self._topic(subject))
+
+    def sees(self, subject: str) -> bool:
+        return self.call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, self._topic(subject))
+
+    async def visible(self, subjects: Iterable[str]) -> AsyncIterator[str]:
+        turn = this_turn()
+        for subject in subjects:
+            if self.sees(subject):
+                yield subject
+            if turn.over():
+                await turn.next()
+
+    async def reaches(self, versions: Iterable[SubjectVersion]) -> bool:
+        """Whether the caller may read one of these own versions, or a version that refers to one."""
+        index, turn, waiting, seen = self.own, this_turn(), list(versions), set[StoredSchema]()
+        while waiting:
+            version = waiting.pop()
+            if self.import_of(version.subject) is None and self.sees(version.subject):
+                return True
+            for schema in set(index.referrers(version)) - seen:
+                seen.add(schema)
+                waiting += index.uses(schema)
+            if turn.over():
+                await turn.next()
+        return False

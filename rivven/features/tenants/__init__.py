@@ -1,0 +1,1 @@
+"""Tenants and their namespaces: logins, isolation, usage, audit trails and deletion."""

@@ -1,0 +1,83 @@
+"""Searches and verifies the audit trail of a tenant. Any node answers for all, since they share a topic."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from rivven.audit.event_reader import EventFilter, parse
+from rivven.audit.tenant_verify import TenantVerifier
+from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.deletions import audit_topic_of
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.tenants.audit.topics import TenantAuditTopics
+
+SEARCH_LINES_MAX = 20_000
+"""Lines that one search looks at. Its cursor leads further back."""
+
+VERIFY_LINES_MAX = 100_000
+"""The newest lines that a node verifies for a tenant. `rivven audit verify` checks all of them itself."""
+
+
+class TenantTrailReader:
+    """Implements `http.admin.services.TenantTrailAccess`. The work runs in the caller's time slices."""
+
+    def __init__(self, metadata: MetadataService, topics: TenantAuditTopics) -> None:
+        self._metadata = metadata
+        self._topics = topics
+
+    def keys(self) -> list[AuditKey]:
+        return self._metadata.image.of(AuditHeads).keys
+
+    async def lines(self, tenant: str, offset: int) -> dict[str, Any]:
+        page = await self._topics.read(self._topic(tenant), offset)
+        items = [
+            {"offset": each.offset, "node": each.node, "line": each.data.decode()} for each in page.lines
+        ]
+        return {"items": items, "start": page.start, "end": page.end}
+
+    async def search(
+        self, tenant: str, wanted: EventFilter, limit: int, text: str = "", before: int | None = None
+    ) -> dict[str, Any]:
+        items: list[dict[str, Any]] = []
+        needle, searched, turn = text.encode().lower(), 0, this_turn()
+        async for line in self._topics.backwards(self._topic(tenant), before):
+            if line.offset <= wanted.after:
+                break
+            event = parse(line.data) if needle in line.data.lower() else None
+            if event is not None and wanted.matches({**event, "sequence": line.offset}):
+                items.append({**event, "node": line.node, "offset": line.offset})
+            searched += 1
+            if len(items) == limit or searched == SEARCH_LINES_MAX:
+                return {"items": items, "next": f"0-{line.offset}"}
+            if turn.over():
+                await turn.next()
+        return {"items": items, "next": None}
+
+    async def verify(self, tenant: str) -> dict[str, Any]:
+        topic, turn = self._topic(tenant), this_turn()
+        span = await self._topics.read(topic, None)
+        start = max(span.start, span.end - VERIFY_LINES_MAX)
+        verifier = TenantVerifier([(key.node, key.pem) for key in self.keys()])
+        async for line in self._topics.forwards(topic, start, span.end):
+            verifier.check(line.node, line.offset, line.data)
+            if turn.over():
+                await turn.next()
+        reports = verifier.reports(from_beginning=start == 0).values()
+        return {
+            "findings": [asdict(found) for report in reports for found in report.findings],
+            "whole": start == span.start,
+            "files": len(reports),
+            "lines": sum(report.lines for report in reports),
+            "checkpoints": sum(report.checkpoints for report in reports),
+            "dropped_events": sum(report.dropped_events for report in reports),
+            "head": verifier.head,
+        }
+
+    def _topic(self, tenant: str) -> str:
+        topic = audit_topic_of(self._metadata.image, tenant)
+        if topic is None:
+            raise RivvenError("there is no such tenant", ErrorCode.RESOURCE_NOT_FOUND)
+        return topic

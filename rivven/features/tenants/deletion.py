@@ -1,0 +1,154 @@
+"""Ends tenants and namespaces: every node does its share of each ending that the metadata holds.
+
+A node deletes topics, clears the coordinators' partitions that it leads, and drops the realm when nothing is
+left. In a cluster `keys.cluster.worker` destroys the keys; on a single node that is done here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from rivven.app.services import Services
+from rivven.audit.events import AuditEvent, by_operator
+from rivven.cluster.metadata.key_orders import KeyOrders
+from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.tenants.deletions import (
+    BeginEnding,
+    DeleteSomeTopics,
+    Ending,
+    Endings,
+    FinishEnding,
+    ReportShards,
+    ShardsCleared,
+)
+from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS, GROUP_TOPIC
+from rivven.errors import ErrorCode, RivvenError
+from rivven.keys.key_operations import KeyOperations
+from rivven.keys.operations import KeyOperationRefused
+
+_log = logging.getLogger("rivven.keys")
+
+ANSWER_SECONDS = 100.0
+"""How long an answer waits for the end; the Admin API ends every answer after 120 s."""
+
+POLL_SECONDS = 0.05
+RETRY_SECONDS_MAX = 5.0
+
+
+class RealmEndings:
+    """Belongs to the event loop. `began` is called once for each tenant that this node sees ending."""
+
+    def __init__(self, s: Services, began: Callable[[], None]) -> None:
+        self._s = s
+        self._began = began
+        self._problems: dict[int, str] = {}
+        """By the number of each realm that this node works on: what it waits for."""
+        s.metadata.on_commit(self._committed)
+        self._committed(())
+
+    @property
+    def _endings(self) -> Endings:
+        return self._s.metadata.image.of(Endings)
+
+    async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
+        """End a realm, or wait for the end that has begun. An erasure gives its certificate.
+
+        Raises RivvenError. What has begun goes on all the same.
+        """
+        s = self._s
+        if not s.metadata.broker_values["delete.topic.enable"] and number not in self._endings.by_number:
+            raise KeyOperationRefused("delete.topic.enable is false on this broker")
+        command = BeginEnding(realm, number, principal, os.urandom(16).hex() if erase else "")
+        ending: Ending = await s.metadata.submit(command)
+        deadline = s.clock.monotonic() + ANSWER_SECONDS
+        while number in self._endings.by_number:
+            if s.clock.monotonic() > deadline:
+                reason = f"the end of {realm} goes on in the background: {self._problems.get(number)}"
+                raise RivvenError(reason, ErrorCode.REQUEST_TIMED_OUT)
+            await asyncio.sleep(POLL_SECONDS)
+        return None if ending.order is None or s.keys is None else await s.keys.certificate(ending.order.id)
+
+    def _committed(self, _events: tuple[Any, ...]) -> None:
+        for number in self._endings.by_number.keys() - self._problems.keys():
+            self._problems[number] = ""
+            ending = self._endings.by_number[number]
+            if "/" not in ending.realm:
+                self._began()
+            self._s.tasks.spawn(self._follow(ending), f"the end of {ending.realm}")
+
+    async def _follow(self, ending: Ending) -> None:
+        delay, logged = POLL_SECONDS, ""
+        while ending.number in self._endings.by_number:
+            try:
+                problem = await self._advance(ending)
+            except (RivvenError, OSError) as error:
+                problem = str(error)
+            self._problems[ending.number] = problem
+            if problem and delay == RETRY_SECONDS_MAX and problem != logged:
+                logged = problem
+                _log.error("the end of %s waits: %s", ending.realm, problem)
+            if problem:
+                await asyncio.sleep(delay)
+                delay = min(1.5 * delay, RETRY_SECONDS_MAX)
+        del self._problems[ending.number]
+        kind = "namespace" if "/" in ending.realm else "tenant"
+        details = {} if ending.order is None else {"certificate_id": ending.order.id}
+        event = AuditEvent("cluster_change", "ended", f"{kind}:{ending.realm}", details=details)
+        self._s.trail.record(by_operator(event, ending.realm))
+
+    async def _advance(self, ending: Ending) -> str:
+        """Do what this node can do now. Returns what the ending waits for, and raises RivvenError."""
+        metadata = self._s.metadata
+        while ending.number in self._endings.by_number and (
+            self._endings.deletions(ending, metadata.image)
+            or self._endings.lacks_order(ending, metadata.image)
+        ):
+            await metadata.submit(DeleteSomeTopics(ending.number))
+        # Transactions go first, because an open one may hold offsets of a group.
+        waits = [await self._clear(ending, topic) for topic in reversed(COORDINATOR_TOPICS)]
+        if problem := await self._destroy_keys(ending) or waits[0] or waits[1]:
+            return problem
+        await metadata.submit(FinishEnding(ending.number))
+        return ""
+
+    def _shards_left(self, ending: Ending, topic: str) -> list[int]:
+        if ending.number not in self._endings.by_number:
+            return []
+        return self._endings.shards_left(ending.number, topic, self._s.metadata.image)
+
+    async def _clear(self, ending: Ending, topic: str) -> str:
+        s, cleared = self._s, []
+        for index in self._shards_left(ending, topic):
+            with suppress(RivvenError):  # Another node leads it, or it is not ready. It is tried again.
+                coordinator = s.groups if topic == GROUP_TOPIC else await s.transactions.coordinator()
+                await coordinator.confirm(index, coordinator.moment())  # An old copy may lack some.
+                await coordinator.clear(index, ending.prefixes)
+                cleared.append(index)
+        if cleared:
+            await s.metadata.submit(ReportShards(ShardsCleared(ending.number, topic, tuple(cleared))))
+        left = self._shards_left(ending, topic)
+        return f"the coordinator of {topic}-{left[0]} has not deleted its part" if left else ""
+
+    async def _destroy_keys(self, ending: Ending) -> str:
+        s, order = self._s, ending.order
+        if order is None:
+            return ""
+        if isinstance(s.keys, KeyOperations):
+            await s.keys.shredding.shred_tenant(order, order.id)
+            return ""
+        image = s.metadata.image
+        if not image.nodes.by_id:
+            return "this broker has no keys; see storage.encryption"
+        orders = image.of(KeyOrders)
+        # A node that is away does its part when it returns. Until then the certificate is pending.
+        for member in (
+            orders.awaited(orders.orders[order.id], image.nodes) if order.id in orders.orders else ()
+        ):
+            if node_of(member) in image.nodes.alive and member not in orders.parts[order.id]:
+                return f"node {node_of(member)} has not destroyed its keys: see `rivven keys certificates`"
+        return ""

@@ -1,0 +1,221 @@
+"""The JWTs of tenants: those of their identity providers, and those that the broker gives in exchange.
+
+A provider's JWT is judged by the tenant that the login has selected, because tenants may share an issuer. The
+broker's own token names its tenant, whose key must have signed it. It counts only while its origin does.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache, partial
+
+from rivven.api.realms import LiveRealms, Realm
+from rivven.clock import Clock
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.idp_issuers import (
+    IdpIssuer,
+    IdpIssuerDeleted,
+    IdpIssuers,
+    SigningGenerations,
+)
+from rivven.core.tasks import Tasks
+from rivven.features.tenants.exchanged_tokens import (
+    EXCHANGED,
+    issuer_of,
+    read_token,
+    tenant_named,
+    write_token,
+)
+from rivven.features.tenants.issuer_guard import IssuerGuard
+from rivven.features.tenants.issuers import TenantIssuers
+from rivven.features.tenants.signing_keys import TenantKeySet, base64url
+from rivven.identity.authenticator import Authenticated, Credential, Deferred, Entropy, Rejected, Step
+from rivven.identity.jwks import Jwks
+from rivven.identity.jwt_claims import ClaimRefused
+from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, shown
+from rivven.identity.jwt_verifier import Finish, Verdict
+from rivven.identity.sessions import Sessions
+from rivven.identity.tokens import in_ranges
+from rivven.keys.secret_rotation import SigningSecret
+from rivven.protocol.namespaces import tenant_of
+from rivven.rights.authorizer import Subject
+
+KEY_SETS_KEPT = 1_024
+"""Tenants whose derived keys are remembered. Deriving them again takes a fifth of a millisecond."""
+
+
+class TenantJwts:
+    """Belongs to the event loop. It exists from the first tenant on."""
+
+    def __init__(
+        self,
+        live: LiveRealms,
+        metadata: MetadataService,
+        secret: SigningSecret,
+        guard: IssuerGuard,
+        sessions: Sessions,
+        *,
+        clock: Clock,
+        tasks: Tasks,
+        entropy: Entropy,
+        insecure: bool,
+    ) -> None:
+        self.live = live
+        self._metadata = metadata
+        self._secret = secret
+        self._guard = guard
+        self._sessions = sessions
+        self._clock = clock
+        self._tasks = tasks
+        self._entropy = entropy
+        self._insecure = insecure
+        self._derive = lru_cache(KEY_SETS_KEPT)(TenantKeySet)
+
+    # -- following a realm -----------------------------------------------------------------------------------
+
+    def built(self, realm: Realm) -> None:
+        if realm.tenant is realm:
+            # No observer: the metrics' label would be a text that the tenant chooses.
+            jwks = Jwks(self._guard.for_tenant(), self._clock, self._tasks)
+            made = realm.parts[TenantIssuers] = TenantIssuers(
+                realm.metadata, realm.external_names, jwks, self._insecure
+            )
+            assert realm.authentication.tokens is not None
+            realm.authentication.tokens.origins["jwt"] = made.origin_problem
+            realm.validators += [made.session_problem, self._session_problem]
+            realm.metadata.on_commit(partial(self._committed, realm))
+        realm.roles.replace_issuer_bindings(_issuers(realm).bindings)
+
+    def _committed(self, tenant: Realm, events: tuple[object, ...]) -> None:
+        issuers = _issuers(tenant)
+        if not tenant.active:
+            issuers.rest()
+        if not any(isinstance(event, IdpIssuer | IdpIssuerDeleted | ImageReplaced) for event in events):
+            return
+        before = issuers.bindings
+        issuers.read()
+        self._sessions.recheck_soon("")  # The commit's own check may have come before this listener.
+        for realm in self.live.built.values() if issuers.bindings != before else ():
+            if realm.tenant is tenant:
+                realm.roles.replace_issuer_bindings(issuers.bindings)
+                realm.changes += 1
+
+    # -- logging in ------------------------------------------------------------------------------------------
+
+    def verify(
+        self, text: str, selected: str, host: str, now_ms: int, finish: Finish
+    ) -> Step | Deferred | None:
+        """Implements `realms.JwtCheck`."""
+        with suppress(MalformedJwt):
+            jwt = parse_jwt(text)
+            if (named := tenant_named(jwt)) is not None:
+                return finish(self._exchanged(jwt, named, selected, host, now_ms))
+        if not selected:
+            return None
+        realm = self.live.of(tenant_of(selected))
+        if realm is None or not realm.active:
+            return finish(Rejected(f"there is no active tenant {shown(tenant_of(selected))}"))
+        return _issuers(realm).verify(text, host, now_ms, lambda verdict: finish(_in(verdict, selected)))
+
+    def _exchanged(self, jwt: UnverifiedJwt, tenant: str, selected: str, host: str, now_ms: int) -> Verdict:
+        if not self._secret.value:
+            return Rejected("an exchanged token, but this broker has signed none")
+        try:
+            identity = read_token(jwt, self.keys(tenant), self._issuer(tenant), now_ms)
+        except ClaimRefused as error:
+            return Rejected(str(error))
+        subject = Subject(identity.principal, host, groups=identity.groups)
+        if problem := self._session_problem(subject, identity.credential):
+            return Rejected(problem)
+        if identity.principal.realm == tenant == tenant_of(selected):
+            return _in(identity, selected)  # A token for the whole tenant counts in each of its namespaces.
+        return identity
+
+    def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
+        if credential.kind != EXCHANGED:
+            return None
+        realm, origin = self.live.of(subject.principal.realm), credential.origin
+        assert origin is not None
+        if realm is None or credential.version not in (0, self._stamp(f"namespace {realm.number}")):
+            return "the namespace of the exchanged token is gone"
+        if credential.serial not in self.keys(realm.tenant.name).by_kid:
+            return "the key that signed the exchanged token was dropped"
+        if revoked := _issuers(realm).revoked(replace(credential, kind="jwt")):
+            return f"the exchanged token is {revoked}"
+        problem = self._origin_problem(realm.tenant, subject, origin)
+        return problem and f"the origin of the exchanged token: {problem}"
+
+    def _origin_problem(self, tenant: Realm, subject: Subject, origin: Credential) -> str | None:
+        if origin.kind == "token":
+            tokens = tenant.authentication.tokens
+            assert tokens is not None
+            token = tokens.lookup(origin.id)
+            if token is not None and not in_ranges(subject.host, token.allowed_cidrs):
+                return f"the API token is not allowed from {subject.host}"
+            return tokens.no_longer_valid(origin, subject.groups, self._clock.now_ms())
+        if origin.version != self._version(tenant, origin):
+            return "the user's password or the issuer was changed or deleted"
+        if origin.kind == "jwt":
+            return _issuers(tenant).identity_problem(subject, origin)
+        user = tenant.users.find(origin.id)
+        return tenant.users.no_longer_valid(
+            replace(origin, version=user.version if user else 0), subject.groups
+        )
+
+    def _version(self, tenant: Realm, origin: Credential) -> int:
+        """A version that all nodes agree on. That of a login's credential counts changes in one process."""
+        image = tenant.metadata.image
+        if origin.kind == "jwt":
+            issuer = image.of(IdpIssuers).by_name.get(origin.issuer)
+            return 0 if issuer is None else issuer.revision
+        if origin.kind == "password":
+            keys = sorted(verifier.stored_key.hex() for verifier in image.scram_credentials(origin.id))
+            return self._stamp(f"password {keys}")
+        return origin.version
+
+    def _stamp(self, text: str) -> int:
+        """Tells texts apart and reveals nothing of them. Every reader of JSON takes 48 bits exactly."""
+        return int.from_bytes(hmac.digest(self._secret.value, text.encode(), "sha256")[:6])
+
+    # -- signing ---------------------------------------------------------------------------------------------
+
+    def keys(self, tenant: str) -> TenantKeySet:
+        """An unknown tenant has keys that sign nothing, so that its key set looks like any other."""
+        realms = self._metadata.image.realms
+        found = realms.tenants.get(tenant)
+        now = SigningGenerations() if found is None else realms.images[tenant].of(IdpIssuers).generations
+        owner = hashlib.sha256(ascii(tenant).encode()).hexdigest() if found is None else found.number
+        return self._derive(self._secret.value, owner, now.current, now.oldest)
+
+    def sign(self, realm: Realm, identity: Authenticated, now_ms: int) -> tuple[str, str]:
+        """A token for `realm` and its id. `identity` has the token's scope and expiry, and its origin."""
+        tenant, origin = realm.tenant, identity.credential
+        credential = Credential(
+            kind=EXCHANGED,
+            id=base64url(self._entropy(16)),
+            version=0 if realm is tenant else self._stamp(f"namespace {realm.number}"),
+            issuer=self._issuer(tenant.name),
+            issued_at_ms=now_ms,
+            origin=replace(origin, version=self._version(tenant, origin)),
+        )
+        principal = replace(identity.principal, realm=realm.name)
+        made = replace(identity, principal=principal, credential=credential)
+        return write_token(self.keys(tenant.name).current, made), credential.id
+
+    def _issuer(self, tenant: str) -> str:
+        return issuer_of(self._metadata.image.cluster_id, tenant)
+
+
+def _issuers(realm: Realm) -> TenantIssuers:
+    issuers: TenantIssuers = realm.tenant.parts[TenantIssuers]
+    return issuers
+
+
+def _in(verdict: Verdict, realm: str) -> Verdict:
+    if isinstance(verdict, Rejected):
+        return verdict
+    return replace(verdict, principal=replace(verdict.principal, realm=realm))

@@ -1,0 +1,321 @@
+"""Leads each login to its realm: by the user's name, the token, the certificate, the listener or SNI.
+
+These only select. The credential must be valid in that tenant, and `admit` has the last word. An unknown
+tenant takes the path of an unknown user, and no realm is built for a password that is wrong.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import lru_cache
+from typing import cast
+
+from rivven.api.realms import LiveRealms
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE, Realms
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.users import DynamicUsers
+from rivven.errors import ErrorCode
+from rivven.features.tenants.exchanged_tokens import tenant_claimed_by
+from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
+from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.credentials import VerifierShape
+from rivven.identity.jwt_verifier import Finish, Verdict
+from rivven.identity.principal_rules import Unmapped
+from rivven.identity.service import Authentication
+from rivven.identity.services import AuthenticationServices, Result
+from rivven.identity.token_text import MalformedToken, is_token_id, parse_token
+from rivven.identity.tokens import TokenAuthentication, in_ranges
+from rivven.identity.users import Users
+from rivven.protocol.namespaces import tenant_of
+from rivven.protocol.scram import ScramMechanism, ScramVerifier
+from rivven.types import Principal
+
+TOKENS_REMEMBERED = 10_000
+"""Tokens whose tenant is known without a search through all tenants."""
+
+_REALM = re.compile(r"[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
+_in_networks = lru_cache(4_096)(in_ranges)
+
+
+def split_login(name: str) -> tuple[str, str]:
+    """`alice@acme/prod` as the user and the realm. Any other name has no realm."""
+    user, _, realm = name.rpartition("@")
+    return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
+
+
+def joined(one: str, other: str) -> str | None:
+    """The realm that two selections name together, or None if they disagree. An empty one selects nothing."""
+    wide, narrow = sorted((one, other), key=len)
+    return narrow if wide in ("", narrow, tenant_of(narrow)) else None
+
+
+def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
+    """Why nobody at this address may be logged in to a realm now, for the operator."""
+    state = realms.state_of(realm)
+    if state != "active":
+        return f"there is no {realm!r}" if state is None else f"{realm} is {state}"
+    if not _in_networks(host, realms.tenants[tenant_of(realm)].networks):
+        return f"{host} is outside the networks of {tenant_of(realm)}"
+    return None
+
+
+def placed(identity: Authenticated, realm: str) -> Authenticated:
+    return replace(identity, principal=replace(identity.principal, realm=realm))
+
+
+class RealmCredentials:
+    """Finds the users and the tokens of any tenant. All logins of a broker share one."""
+
+    def __init__(self, metadata: MetadataService, root: Authentication, live: LiveRealms) -> None:
+        self.root = root
+        self.live = live
+        self._metadata = metadata
+        self._nobody = MetadataImage()
+        self._users: dict[str, tuple[int, Users]] = {}
+        self._tenant_of_token: dict[str, str] = {}
+
+    @property
+    def realms(self) -> Realms:
+        return self._metadata.image.realms
+
+    def users(self, realm: str) -> Users:
+        """The users of a realm's tenant. An unknown tenant has none."""
+        tenant = tenant_of(realm)
+        number = self.number(tenant)
+
+        def image() -> MetadataImage:
+            same = number and self.number(tenant) == number
+            return cast(MetadataImage, self.realms.images[tenant]) if same else self._nobody
+
+        # A new `Users` lists all names once, and the time of that would show that the tenant exists.
+        key = tenant if number else ""
+        if key not in self._users or self._users[key][0] != number:
+            self._users[key] = number, Users(DynamicUsers(image))
+        return self._users[key][1]
+
+    def forget(self, tenant: str) -> None:
+        self._users.pop(tenant, None)
+
+    def number(self, realm: str) -> int:
+        found = self.realms.tenants.get(tenant_of(realm))
+        return 0 if found is None else found.number
+
+    def tokens(self, token_id: str) -> TokenAuthentication:
+        """Who knows the token with this id. The root answers for one that nobody knows."""
+        tokens = self.root.services.tokens
+        assert tokens is not None
+        if not is_token_id(token_id) or tokens.lookup(token_id) is not None:
+            return tokens
+        realms, known = self.realms, self._tenant_of_token
+        for tenant in (known[token_id],) if token_id in known else realms.tenants:
+            if tenant in realms.tenants and realms.images[tenant].of(Tokens).find(token_id) is not None:
+                if len(known) >= TOKENS_REMEMBERED:
+                    known.clear()
+                known[token_id] = tenant
+                realm = self.live.of(tenant)
+                assert realm is not None
+                return realm.authentication.tokens or tokens
+        return tokens
+
+
+class RealmLogins(AuthenticationServices):
+    """Serves one login. A Kafka client is always in a namespace, so there a tenant means its `default`."""
+
+    def __init__(self, known: RealmCredentials, selected: str, *, kafka: bool) -> None:
+        root = known.root.services
+        super().__init__(root.users, known.root.decoys, _Passwords(self))
+        self.known, self.selected, self._kafka = known, selected, kafka
+        self.claimed = selected
+        self.tokens = self.passwords.tokens = _Tokens(self)
+        self.bearer = _Bearer(self)
+        self.certificates = root.certificates and _Certificates(self, root.certificates)
+
+    def meant_for(self, realm: str) -> None:
+        """Note whose trail hears of a failure. If the selections disagree, it is only the operator's, because
+        the reason would tell one tenant about the users of another."""
+        self.claimed = (realm and joined(realm, self.selected)) or ""
+
+    def claim(self, name: str) -> tuple[Users, str, str]:
+        """The users among whom a login's name is looked up, its name there, and its realm."""
+        users = self.known.users(self.selected) if self.selected else self.users
+        user, realm = split_login(name)
+        if not realm or users.find(name) is not None:
+            return users, name, self.selected
+        realm = joined(realm, self.selected) or realm
+        if self._kafka and "/" not in realm:
+            realm = f"{realm}/{DEFAULT_NAMESPACE}"
+        self.meant_for(realm)
+        return self.known.users(realm), user, realm
+
+    def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
+        users, name, _ = self.claim(user)
+        return users.scram_verifier(name, mechanism)
+
+    def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
+        """A real user has one salt in all namespaces of its tenant, so a decoy has one too."""
+        users, name, realm = self.claim(user)
+        if not realm:
+            return super().decoy_verifier(user, mechanism)
+        whole = f"{name}@{tenant_of(realm)}"
+        like = users.scram_shape(name) or self.users.scram_shape(whole)
+        decoy = self._decoys.verifier(whole, mechanism, VerifierShape(*like) if like else None)
+        # Two salts for `bob@home` and `bob@home/x` would show that the root has a user `bob@home`.
+        twin = self.users.scram_verifier(whole, mechanism)
+        return decoy if twin is None else replace(decoy, salt=twin.salt, iterations=twin.iterations)
+
+    def identity(self, user: str) -> Authenticated | None:
+        users, name, realm = self.claim(user)
+        identity = users.identity(name)
+        return identity and placed(identity, realm)
+
+    def problem(self, realm: str, host: str) -> str | None:
+        """Why this login may not end in that realm."""
+        if self.selected and joined(realm, self.selected) != realm:
+            return f"the login is for {realm or 'the root'}, but the connection is for {self.selected}"
+        if not realm:
+            return None
+        if self._kafka and "/" not in realm:
+            return f"the credential is for the routes of {realm}, not for one of its namespaces"
+        return realm_problem(self.known.realms, realm, host)
+
+    def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
+        realm = identity.principal.realm
+        self.meant_for(realm)
+        problem = self.problem(realm, host)
+        return identity if problem is None else Rejected(f"{problem} ({identity.principal})")
+
+    @property
+    def realm(self) -> str:
+        realms = self.known.realms
+        return next((name for name in (self.claimed, tenant_of(self.claimed)) if realms.find(name)), "")
+
+
+class _Passwords:
+    """Implements `identity.services.Passwords`."""
+
+    def __init__(self, logins: RealmLogins) -> None:
+        self._logins = logins
+        self.tokens: TokenAuthentication | None = None
+
+    async def verify(self, user: str, password: str, host: str) -> Authenticated | Rejected:
+        logins, root = self._logins, self._logins.known.root
+        if password.startswith(OWN_PREFIX):
+            assert self.tokens is not None
+            step = self.tokens.verify(password, host=host, now_ms=root.clock.now_ms())
+            if isinstance(step, Rejected):
+                return step
+            own, named = step.principal.realm, "" if user == step.principal.name else split_login(user)[1]
+            # The root ignores the name beside a token, and `svc@prod` is a likely one there.
+            if (own or "/" in named) and joined(named, own) != own:
+                return Rejected("the user's name selects another namespace than the token")
+            return logins.admit(step, host)
+        users, name, realm = logins.claim(user)
+        if not realm:
+            return await root.passwords.verify(user, password, host)
+        # A right password is answered faster the second time, so one that cannot log in is never checked.
+        problem = logins.problem(realm, host)
+        among = users if problem is None else logins.known.users("")
+        owner = tenant_of(realm), logins.known.number(realm)
+        step = await root.passwords.verify_among(among, name, password, host, owner)
+        if isinstance(step, Authenticated):
+            return placed(step, realm)
+        return step if problem is None or step.code is ErrorCode.REQUEST_TIMED_OUT else Rejected(problem)
+
+    def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:
+        return self._logins.known.root.passwords.work(derivation)
+
+
+class _Tokens(TokenAuthentication):
+    """Passes each question to the realm that has the token."""
+
+    def __init__(self, logins: RealmLogins) -> None:
+        self._logins = logins
+
+    def _owner(self, token_id: str) -> TokenAuthentication:
+        tokens = self._logins.known.tokens(token_id)
+        self._logins.meant_for(tokens.tenant)
+        return tokens
+
+    def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
+        try:
+            token_id = parse_token(text)[0]
+        except MalformedToken:
+            token_id = ""
+        return self._owner(token_id).verify(text, host=host, now_ms=now_ms)
+
+    def scram_verifiers(self, token_id: str, mechanism: ScramMechanism, now_ms: int) -> list[ScramVerifier]:
+        return self._owner(token_id).scram_verifiers(token_id, mechanism, now_ms)
+
+    def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
+        return self._logins.known.tokens("").decoy_verifier(token_id, mechanism)
+
+    def proved(
+        self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
+    ) -> Authenticated | Rejected:
+        return self._owner(token_id).proved(token_id, verifier, host=host, now_ms=now_ms)
+
+
+class _Bearer(BearerAuthentication):
+    """Admits before `finish`, so that a suspended tenant gets the conversation of a wrong token."""
+
+    def __init__(self, logins: RealmLogins) -> None:
+        super().__init__(logins.tokens, logins.known.root.services.bearer.jwts)
+        self._logins = logins
+
+    def verify(
+        self, text: str, host: str, now_ms: int, finish: Finish | None = None, realm: str = ""
+    ) -> Step | Deferred:
+        logins = self._logins
+
+        def end(verdict: Verdict) -> Step:
+            if isinstance(verdict, Authenticated):
+                verdict = logins.admit(verdict, host)
+            return verdict if finish is None else finish(verdict)
+
+        selected = joined(realm, logins.selected) if not realm or _REALM.fullmatch(realm) else None
+        if selected is None:
+            return end(Rejected("the login names no namespace, or another one than its connection"))
+        logins.selected, logins.claimed = selected, selected or tenant_claimed_by(text)
+        check = logins.known.live.verify_jwt
+        step = (
+            None if check is None or text.startswith(OWN_PREFIX) else check(text, selected, host, now_ms, end)
+        )
+        return step or super().verify(text, host, now_ms, end)
+
+
+class _Certificates(CertificateAuthentication):
+    """Only the whole form `alice@acme/prod` selects, because `svc@prod` may be a name in the root."""
+
+    def __init__(self, logins: RealmLogins, root: CertificateAuthentication) -> None:
+        self._logins = logins
+        self._root = root
+
+    def verify(self, der: bytes, now_ms: int) -> Authenticated | Rejected:
+        logins = self._logins
+        certificate = self._root.check(der, now_ms)
+        if isinstance(certificate, Rejected):
+            return certificate
+        mapped = self._root.name_of(certificate)
+        if isinstance(mapped, Unmapped):
+            return Rejected(mapped.reason)
+        user, name = split_login(mapped.name)
+        if "/" not in name or logins.users.find(mapped.name) is not None:
+            user, name = mapped.name, logins.selected
+        if not name:
+            return self._root.verify(der, now_ms)
+        logins.meant_for(name)
+        realm = logins.known.live.of(name)
+        if realm is None:
+            return Rejected(f"there is no {name!r}")
+        credential = certificate.credential
+        assert realm.authentication.tokens is not None
+        revoked = realm.authentication.tokens.origins[credential.kind]
+        if problem := realm.external_names.problem(user) or revoked(credential):
+            return Rejected(problem)
+        principal = Principal("User", user, name)
+        return Authenticated(principal, expires_at_ms=certificate.not_after_ms, credential=credential)

@@ -1,0 +1,201 @@
+"""The policies and groupings of a tenant as one subject may see and change them. Pure.
+
+It turns a wish into the commands that fulfil it, together with the version of the rules that were checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from typing import Any
+
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
+from rivven.cluster.metadata.tenants.realms import ChangeRules, InRealm, Realms, knows_role
+from rivven.core.actions import BUILT_IN_ROLES, Permit
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.tenants.delegation import HeldRights, objection
+from rivven.protocol.namespaces import tenant_of
+from rivven.rights.authorizer import Subject
+from rivven.types import Operation
+
+_ANY_NAMESPACE = "*"
+"""Stands for the namespaces without rules of their own, which includes those that do not exist yet."""
+
+
+class NotDelegated(Exception):
+    """The subject may not make this change. The text is for the audit trail."""
+
+
+class TenantRules:
+    """Good for one state of the metadata. `within` is the tenant, or the one namespace that may be touched.
+
+    `administers` says whether a realm's chain grants Alter, and `in_policy` whether a policy names a role.
+    `from_issuers` are the (role, member) pairs of the tenant's identity providers.
+    """
+
+    def __init__(
+        self,
+        realms: Realms,
+        within: str,
+        subject: Subject,
+        administers: Callable[[str], bool],
+        in_policy: Callable[[str], bool] = lambda _role: False,
+        from_issuers: Iterable[tuple[str, str]] = (),
+    ) -> None:
+        self._realms = realms
+        self._within = within
+        self._tenant = tenant_of(within)
+        self._subject = subject
+        self._administers = cache(administers)
+        self._in_policy = in_policy
+        self._standings: dict[str, HeldRights] = {}
+        self._tenant_roles = self._bound_in(self._tenant) | self._own(from_issuers)
+
+    # -- reading ---------------------------------------------------------------------------------------------
+
+    def policies(self) -> Iterator[tuple[str, str, Permit]]:
+        """Each (realm, role, permission) that the subject may view. Raises NotDelegated without the right."""
+        for realm in self._viewed():
+            places = [self._standing(each) for each in self._places(realm)[:2]]
+            for role in self._roles(realm).roles.values():
+                for permit in role.permits:
+                    if self._administers(realm) or all(
+                        place.covers(Operation.RBAC_VIEW, place.grants([permit])) for place in places
+                    ):
+                        yield realm, role.name, permit
+
+    def groupings(self) -> Iterator[tuple[str, str, str]]:
+        """The same for each (realm, role, member). A role's members show if all its permissions do."""
+
+        @cache
+        def shown(realm: str, role: str) -> bool:
+            if self._administers(realm):
+                return True
+            brought = [(place, place.brought_by(role)) for place in map(self._standing, self._places(realm))]
+            return any(grants for _, grants in brought) and all(
+                place.covers(Operation.RBAC_VIEW, grants) for place, grants in brought
+            )
+
+        for realm in self._viewed():
+            yield from ((realm, *pair) for pair in self._roles(realm).bindings() if shown(realm, pair[0]))
+
+    def _viewed(self) -> list[str]:
+        if not self._administers(self._within) and not any(
+            self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._places(self._within)
+        ):
+            raise NotDelegated("it has RBAC_VIEW on nothing")
+        return self._with_rules(self._within)
+
+    # -- changing: each raises NotDelegated or RivvenError ---------------------------------------------------
+
+    def add_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
+        self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
+        old = self._roles(realm).roles.get(role, DynamicRole(role, ()))
+        permits = old.permits if _has(old.permits, permit) else (*old.permits, permit)
+        return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+
+    def remove_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
+        """The role stays with its members, even if nothing is left in it."""
+        self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
+        old = self._roles(realm).roles.get(role)
+        if old is None or not _has(old.permits, permit):
+            raise RivvenError("there is no such policy", ErrorCode.RESOURCE_NOT_FOUND)
+        permits = tuple(left for each in old.permits if (left := _without(each, permit)).actions)
+        return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
+
+    def assign(self, realm: str, role: str, member: str) -> ChangeRules:
+        """A delegate's grouping is stored only where the role is defined now. In the tenant, it would also
+        bring whatever the administrator of another namespace gives that name later."""
+        self._require_within(realm)
+        defined = [each for each in self._with_rules(realm) if self._defines(each, role)]
+        everywhere = role in BUILT_IN_ROLES or self._defines(self._tenant, role)
+        chosen = [realm] if everywhere or not defined or self._administers(realm) else defined
+        for each in chosen:
+            self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
+        if not (everywhere or defined):
+            raise RivvenError("there is no such role; give it a policy first", ErrorCode.RESOURCE_NOT_FOUND)
+        return self._change(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
+
+    def unassign(self, realm: str, role: str, member: str) -> ChangeRules:
+        """Takes the role in the realm and in its namespaces. `member` is a principal, as ``User:bob``."""
+        self._require_within(realm)
+        bound = [each for each in self._with_rules(realm) if member in self._roles(each).members_of(role)]
+        for each in bound or [realm]:
+            self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
+        if not bound:
+            raise RivvenError(f"there is no such grouping in {realm}", ErrorCode.RESOURCE_NOT_FOUND)
+        return self._change(realm, dict.fromkeys(bound, RevokeRole(role, (member,))))
+
+    def _check(self, realm: str, right: Operation, role: str, *added: Permit) -> None:
+        self._require_within(realm)
+        if self._administers(realm):
+            return
+        if self._in_policy(role):
+            raise NotDelegated(f"a policy of the operator names the role {role}")
+        if reason := objection(map(self._standing, self._places(realm)), right, role, added):
+            raise NotDelegated(reason)
+
+    def _require_within(self, realm: str) -> None:
+        if self._within not in (realm, tenant_of(realm)):
+            raise NotDelegated(f"the object is outside of {self._within}")
+        if realm != self._tenant:
+            self._realms.namespace(realm)
+
+    def _change(self, checked: str, commands: dict[str, Any]) -> ChangeRules:
+        changes = tuple(InRealm(realm, self._number(realm), command) for realm, command in commands.items())
+        return ChangeRules(checked, self._realms.rules_version(checked), changes)
+
+    # -- looking up ------------------------------------------------------------------------------------------
+
+    def _number(self, realm: str) -> int:
+        return (self._realms.tenant(realm) if realm == self._tenant else self._realms.namespace(realm)).number
+
+    def _roles(self, realm: str) -> Roles:
+        return self._realms.images[realm].of(Roles)
+
+    def _acls(self, realm: str) -> Acls:
+        return self._realms.images[realm].of(Acls)
+
+    def _defines(self, realm: str, role: str) -> bool:
+        return knows_role(self._realms.images[realm], role)
+
+    def _with_rules(self, realm: str) -> list[str]:
+        """The realm, and those of its namespaces that have ever had a rule."""
+        below = (each.name for each in self._realms.namespaces_of(realm))
+        return [realm, *(each for each in below if self._realms.images[each].has_changed)]
+
+    def _places(self, realm: str) -> list[str]:
+        """Where the rules of a realm count."""
+        return [realm] if realm != self._tenant else [_ANY_NAMESPACE, *self._with_rules(realm)]
+
+    def _bound_in(self, realm: str) -> set[str]:
+        return self._own(self._roles(realm).bindings())
+
+    def _own(self, bindings: Iterable[tuple[str, str]]) -> set[str]:
+        own = {str(self._subject.principal), *(f"Group:{group}" for group in self._subject.groups)}
+        return {role for role, member in bindings if member in own}
+
+    def _standing(self, place: str) -> HeldRights:
+        if place not in self._standings:
+            own = [] if place in (self._tenant, _ANY_NAMESPACE) else [place]
+            made = self._standings[place] = HeldRights(
+                self._subject,
+                self._tenant_roles.union(*map(self._bound_in, own)),
+                list(map(self._roles, [self._tenant, *own])),
+                () if place == _ANY_NAMESPACE else self._acls(place).bindings,
+                in_namespace=place != self._tenant,
+            )
+            if made.administers and place != _ANY_NAMESPACE:  # A policy of the operator may forbid it.
+                made.administers = self._administers(place)
+        return self._standings[place]
+
+
+def _has(permits: Iterable[Permit], wanted: Permit) -> bool:
+    return any(_without(each, wanted) != each for each in permits)
+
+
+def _without(permit: Permit, gone: Permit) -> Permit:
+    if permit.resource != gone.resource:
+        return permit
+    return Permit(permit.resource, tuple(each for each in permit.actions if each not in gone.actions))

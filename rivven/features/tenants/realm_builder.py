@@ -1,0 +1,309 @@
+"""Builds the security of a tenant or namespace from the classes that serve the root, and follows it.
+
+Nothing of the root's configuration applies here: no files, no super users and no further engines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from functools import partial
+from typing import Any
+from weakref import WeakSet
+
+from msgspec import structs
+
+from rivven.api.acls import AclHandlers
+from rivven.api.catalogue import realm_rows
+from rivven.api.credentials import CredentialHandlers
+from rivven.api.gate import Gate
+from rivven.api.quotas import QuotaHandlers
+from rivven.api.realms import Realm
+from rivven.app.authorization import engine_failed
+from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.revocations import Revocations
+from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.tenants.realms import Namespace, RealmDropped, RealmEvent, Tenant
+from rivven.cluster.metadata.tenants.view import RealmMetadata
+from rivven.cluster.metadata.topics import (
+    PartitionsAdded,
+    Placed,
+    TopicConfigsChanged,
+    TopicCreated,
+    TopicRenamed,
+)
+from rivven.cluster.metadata.users import DynamicUsers, UserSettingsFamily
+from rivven.config.audit import AUDIT_TOPIC
+from rivven.core.tasks import Tasks
+from rivven.features.tenants.isolation import Wall, WallObserver
+from rivven.features.tenants.jwt_runtime import start_tenant_jwts
+from rivven.features.tenants.logins import RealmCredentials, RealmLogins, realm_problem
+from rivven.features.tenants.namespace_acls import NamespaceAcls
+from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Credential
+from rivven.identity.external_names import ExternalNames, OwnNames
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.sessions import Sessions
+from rivven.identity.token_upkeep import ApiTokens
+from rivven.identity.tokens import StoredToken
+from rivven.identity.users import Users
+from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_for, realm_of, tenant_of
+from rivven.rights.authorizer import Authorizer, Subject
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.store import PolicyStore
+from rivven.rights.chain import KNOWN_MAX, AuthorizerChain
+from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
+from rivven.rights.roles import RoleDirectory
+
+_OF_THE_ROOTS_RIGHTS = frozenset(codec.event for codec in (*Acls.codecs, *UserSettingsFamily.codecs))
+"""The root's roles, users and policies have versions of their own in its stamp."""
+
+
+def _set_active(realm: Realm, active: bool) -> None:
+    """The wall stops repeated and waiting requests at once, before their sessions have been told to end."""
+    realm.active, realm.parts[Wall].closed = active, not active
+
+
+class _Remembered:
+    """Bounds the decisions that a tenant's chains remember together, whatever the number of namespaces."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._chains: WeakSet[AuthorizerChain] = WeakSet()
+
+    def add(self, chain: AuthorizerChain) -> None:
+        if self._count >= KNOWN_MAX:
+            while self._chains:
+                self._chains.pop().forget_all()
+            self._count = 0
+        self._count += 1
+        self._chains.add(chain)
+
+
+class RealmBuilder:
+    """Implements `api.realms.RealmSource`. Belongs to the event loop."""
+
+    def __init__(self, s: Services, policies: PolicyStore | None) -> None:
+        self._s = s
+        self._policies = policies
+        self._live = s.realms
+        self._credentials = RealmCredentials(s.metadata, s.authentication, s.realms)
+        self._closed_gate = Gate(s.chain, s.trail, lambda: s.metadata.image)
+        self._observer = WallObserver(s.trail, s.trail)
+        self._tokens: dict[str, ApiTokens] = {}
+        self._nodes_version = s.metadata.image.nodes.version
+
+    def begin(self) -> None:
+        s = self._s
+        s.chain.wall = Wall("", ROOT_TRANSLATION, s.chain, internal=self._is_internal)
+        s.chain.observer = WallObserver(s.chain.observer, s.trail)
+        s.sessions.realm_validators = [self._session_problem]
+        s.on_stop(Stage.WORK, self._stop)
+        start_tenant_jwts(s)
+
+    def _is_internal(self, name: str) -> bool:
+        """The audit topic may have any name."""
+        topic = self._s.metadata.image.topics.get(name)
+        return topic is not None and topic.internal
+
+    def logins(self, selected: str, *, kafka: bool) -> AuthenticationServices:
+        return RealmLogins(self._credentials, selected, kafka=kafka)
+
+    async def _stop(self) -> None:
+        for realm in list(self._live.built.values()):
+            await realm.tasks.cancel_all()
+        for tokens in list(self._tokens.values()):
+            await tokens.close()
+
+    # -- building --------------------------------------------------------------------------------------------
+
+    def build(self, name: str) -> Realm:
+        s, metadata = self._s, RealmMetadata(self._s.metadata, name)
+        realm = self._namespace(metadata) if "/" in name else self._tenant(metadata)
+        self._secure(realm)
+        _set_active(realm, s.metadata.image.realms.state_of(name) == "active")
+        tenant = realm.tenant
+        handlers = structs.replace(
+            s.handlers,
+            acls=AclHandlers(metadata, enabled=realm is not tenant),
+            quotas=QuotaHandlers(metadata),
+            credentials=CredentialHandlers(tenant.metadata, realm.users, s.config.auth.scram.min_iterations),
+            tokens=s.handlers.tokens.of(realm.tokens),
+        )
+        realm.rows = {row.key: row for row in realm_rows(handlers)}
+        return realm
+
+    def _tenant(self, metadata: RealmMetadata) -> Realm:
+        s, name, tasks = self._s, metadata.realm, Tasks()
+        users = Users(DynamicUsers(lambda: metadata.image))
+        sessions = Sessions()  # It only collects the validators.
+        sessions.recheck_soon = s.sessions.recheck_soon
+        tokens = self._tokens[name] = ApiTokens(metadata, users, sessions, s.token_keys, s.clock, tasks)
+        tokens.authentication.tenant, tokens.authentication.realm_of = name, partial(self._token_realm, name)
+        tokens.start()
+        passwords = self.logins(name, kafka=False).passwords
+        authentication = AuthenticationServices(users, s.authentication.decoys, passwords)
+        authentication.tokens = authentication.bearer.tokens = tokens.authentication
+        realm = Realm(
+            name=name,
+            number=metadata.number,
+            metadata=metadata,
+            prefix=prefix_for(f"{name}/-", metadata.number),  # No namespace is called "-".
+            roles=RoleDirectory(lambda: metadata.image.of(Roles), users, realm=name),
+            tasks=tasks,
+            users=users,
+            tokens=tokens.service,
+            authentication=authentication,
+            external_names=ExternalNames(OwnNames(users, frozenset())),
+            validators=sessions.validators,
+        )
+        realm.tenant = realm
+        realm.on_drop.append(partial(self._tokens.pop, name))
+        tokens.authentication.origins["certificate"] = partial(self._revoked_certificate, realm)
+        realm.validators += [
+            lambda subject, credential: users.no_longer_valid(credential, subject.groups),
+            partial(self._certificate_problem, realm),
+        ]
+        return realm
+
+    def _namespace(self, metadata: RealmMetadata) -> Realm:
+        tenant = self._live.of(tenant_of(metadata.realm))
+        assert tenant is not None
+        realm = Realm(
+            name=metadata.realm,
+            number=metadata.number,
+            metadata=metadata,
+            prefix=prefix_for(metadata.realm, metadata.number),
+            roles=RoleDirectory(
+                lambda: metadata.image.of(Roles),
+                tenant.users,
+                above=lambda: tenant.metadata.image.of(Roles),
+                realm=metadata.realm,
+            ),
+            tasks=Tasks(),
+            users=tenant.users,
+            tokens=tenant.tokens,
+            authentication=tenant.authentication,
+            external_names=tenant.external_names,
+            validators=tenant.validators,
+        )
+        realm.tenant = tenant
+        return realm
+
+    def _secure(self, realm: Realm) -> None:
+        """Give a realm its chain, and its gate with a second chain of the same engines behind the wall."""
+        s, tenant, policies = self._s, realm.tenant, self._policies
+        engines: dict[str, Authorizer] = {"rbac": RbacAuthorizer(realm.roles)}
+        if realm is not tenant:
+            of_tenant = tenant.chain.engines["rbac"]
+            engines["acl"] = NamespaceAcls(lambda: realm.metadata.image.acls, realm.roles, of_tenant)
+        if policies is not None:
+            engines["cedar"] = CedarAuthorizer(
+                lambda: policies.rules, realm.roles, s.clock.now_ms, tenant.name
+            )
+
+        def stamp() -> Hashable:
+            return realm.changes, tenant.changes, policies and policies.stamp
+
+        ceiling = ScopeCeiling(realm.roles)
+        make = partial(AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=engine_failed)
+        realm.chain, walled = make(stamp=stamp), make(stamp=stamp)
+        remembered = tenant.parts.setdefault(_Remembered, _Remembered())
+        for chain in realm.chain, walled:
+            chain.remembering = partial(remembered.add, chain)
+        walled.veto = "" if policies is None else "cedar"
+        realm.parts[Wall] = walled.wall = Wall(
+            realm.name,
+            Translation(realm.prefix),
+            tenant.chain,
+            realm.readable_alias,
+            internal=AUDIT_TOPIC.__eq__,
+        )
+        if realm is not tenant:
+            walled.observer = WallObserver(s.trail, s.trail, lambda: realm.translation)
+        realm.gate = Gate(walled, s.trail, lambda: s.metadata.image)
+        realm.closed_gate = self._closed_gate
+
+    # -- sessions --------------------------------------------------------------------------------------------
+
+    def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
+        name = subject.principal.realm
+        if problem := realm_problem(self._s.metadata.image.realms, name, subject.host):
+            return problem
+        realm = self._live.of(name)
+        assert realm is not None
+        return next(filter(None, (check(subject, credential) for check in realm.validators)), None)
+
+    def _token_realm(self, tenant: str, token: StoredToken) -> str | None:
+        if not token.namespace:
+            return tenant
+        found = self._s.metadata.image.realms.namespaces.get(token.namespace)
+        return token.namespace if found is not None and found.number == token.namespace_number else None
+
+    def _revoked_certificate(self, tenant: Realm, credential: Credential) -> str | None:
+        """The operator's revocations count too, because the authority may be the operator's."""
+        root = self._s.authentication.services.tokens
+        revoked = root.origins.get(credential.kind) if root is not None else None
+        if revoked is None:
+            return "no certificate is accepted here"
+        return revoked(credential) or tenant.metadata.image.of(Revocations).reason(credential)
+
+    def _certificate_problem(self, tenant: Realm, subject: Subject, credential: Credential) -> str | None:
+        if credential.kind != "certificate":
+            return None
+        problem = self._revoked_certificate(tenant, credential)
+        if problem is None and subject.mechanism == CERTIFICATE_MECHANISM:
+            return tenant.external_names.problem(subject.principal.name)
+        return problem
+
+    # -- following the metadata ------------------------------------------------------------------------------
+
+    def committed(self, events: tuple[Any, ...]) -> None:
+        """Count a change only for the realm that it is about, so that the others keep their decisions."""
+        live, image = self._live, self._s.metadata.image
+        kinds = set(map(type, events))
+        if not kinds.isdisjoint((RealmDropped, ImageReplaced)):
+            self._drop_the_gone()
+        if not kinds.isdisjoint((Tenant, Namespace, ImageReplaced)):
+            for each in live.built.values():
+                _set_active(each, image.realms.state_of(each.name) == "active")
+        for event in events if RealmDropped in kinds else ():
+            if isinstance(event, RealmDropped):
+                self._credentials.forget(event.realm)
+        changed = set(map(self._realm_of, events))
+        if ImageReplaced in kinds or image.nodes.version != self._nodes_version:
+            self._nodes_version = image.nodes.version
+            changed.update(("", *live.built))
+        for name in changed:
+            if name == "":
+                live.root_changes += 1
+            elif name is not None and (realm := live.built.get(name)):
+                realm.changes += 1
+
+    def _realm_of(self, event: Any) -> str | None:
+        match event:
+            case RealmEvent() | RealmDropped():
+                return event.realm
+            case Tenant() | Namespace():
+                return event.name
+            case TopicCreated() | TopicRenamed():
+                return realm_of(event.name)
+            case Placed() | PartitionsAdded() | TopicConfigsChanged():
+                topic = self._s.metadata.image.topics_by_id.get(event.topic_id)
+                return None if topic is None else realm_of(topic.name)
+        return "" if type(event) in _OF_THE_ROOTS_RIGHTS else None
+
+    def _drop_the_gone(self) -> None:
+        """The sessions end in this turn of the loop, so that none reaches a realm that is made again."""
+        s, built = self._s, self._live.built
+        gone = {name: realm for name, realm in built.items() if not realm.metadata.exists}
+        for name, realm in gone.items():
+            del built[name]
+            realm.changes += 1
+            _set_active(realm, False)
+            for dropped in realm.on_drop:
+                dropped()
+            s.tasks.spawn(realm.tasks.cancel_all(), "end the tasks of a realm")
+        for session in s.sessions.all() if gone else ():
+            if session.subject is not None and session.subject.principal.realm in gone:
+                session.end(f"{session.subject.principal.realm} is gone")

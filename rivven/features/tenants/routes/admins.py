@@ -1,0 +1,119 @@
+"""How a tenant gets an administrator: when it is created, by invitation, or by the operator's recovery."""
+
+from __future__ import annotations
+
+import hashlib
+from base64 import urlsafe_b64encode
+from typing import Annotated, Any
+
+from pydantic import BaseModel, Field, SecretStr
+
+from rivven.cluster.metadata.commands import StoreScram
+from rivven.cluster.metadata.roles import GrantRole
+from rivven.cluster.metadata.tenants.idp_issuers import TENANT_ISSUERS_MAX
+from rivven.cluster.metadata.tenants.realms import Invitation
+from rivven.cluster.metadata.users import AlterUser
+from rivven.errors import InvalidRequest
+from rivven.features.tenants.routes.idp_issuers import IssuerRequest, put_issuer
+from rivven.http.admin.routes import Input
+from rivven.http.admin.services import AdminServices
+from rivven.identity.authenticator import Entropy
+from rivven.identity.passwords import (
+    PASSWORD_LENGTH_MAX,
+    complexity_problems,
+    generate_password,
+    verifiers_of,
+)
+from rivven.identity.users import USER_NAME_LENGTH_MAX, check_user_name
+
+INVITATION_MS = 24 * 3_600_000
+ADMINS_MAX = 100
+DEFAULT_ADMIN = "admin"
+
+
+class FirstAdmins(Input):
+    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+
+    admin: str | None = Field(
+        default=None,
+        min_length=1,
+        max_length=USER_NAME_LENGTH_MAX,
+        description="A user of the tenant, who gets the password and the role admin.",
+    )
+    password: SecretStr | None = Field(
+        default=None, max_length=PASSWORD_LENGTH_MAX, description="As for a new user; null: a random one."
+    )
+    idp_issuers: list[IssuerRequest] = Field(default=[], max_length=TENANT_ISSUERS_MAX)
+    initial_admin_principals: list[Annotated[str, Field(min_length=1, max_length=300)]] = Field(
+        default=[],
+        max_length=ADMINS_MAX,
+        description="user:NAME or group:NAME of an identity provider. Each gets the role admin.",
+    )
+
+    @property
+    def names_somebody(self) -> bool:
+        return bool(self.admin or self.password or self.idp_issuers or self.initial_admin_principals)
+
+    def audited(self) -> dict[str, Any]:
+        facts = self.model_dump(exclude_defaults=True, exclude={"password", "idp_issuers", "quotas"})
+        return facts | (
+            {"idp_issuers": [each.issuer for each in self.idp_issuers]} if self.idp_issuers else {}
+        )
+
+
+class WayIn(BaseModel):
+    """How the tenant's first administrator logs in. Passwords and invitations are shown once."""
+
+    admin: str | None = Field(default=None, description="The user. It logs in as NAME@TENANT/NAMESPACE.")
+    password: str | None = Field(default=None, repr=False, description="Null if one was given.")
+    invitation: str | None = Field(
+        default=None, repr=False, description="The Bearer token for POST /v1/tenants/{tenant}/initialize."
+    )
+    invitation_expires_at_ms: int | None = None
+
+
+def digest_of(token: str) -> str:
+    """The token is 256 random bits, so a fast hash is enough."""
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()
+
+
+def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
+    """Raises InvalidRequest if the operator also names who gets in."""
+    if asked.names_somebody:
+        raise InvalidRequest("with an invitation, the tenant names its administrators and issuers itself")
+    token = "rvi_" + urlsafe_b64encode(entropy(32)).decode().rstrip("=")
+    stored = Invitation(digest_of(token), now_ms + INVITATION_MS)
+    return stored, WayIn(invitation=token, invitation_expires_at_ms=stored.expires_at_ms)
+
+
+async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tuple[Any, ...], WayIn]:
+    """The commands for the tenant's realm. An existing user gets the new password. Raises RivvenError."""
+    commands: list[Any] = [put_issuer(issuer, services) for issuer in asked.idp_issuers]
+    members, way = [_member(text) for text in asked.initial_admin_principals], WayIn()
+    if asked.admin or asked.password or not members:
+        way.admin = name = asked.admin or DEFAULT_ADMIN
+        try:
+            check_user_name(name)
+        except ValueError as error:
+            raise InvalidRequest(str(error)) from None
+        entropy, rounds = services.entropy, []
+        if asked.password is None:
+            way.password = password = generate_password(entropy)
+        else:
+            password, rounds = asked.password.get_secret_value(), [services.scram_iterations]
+            if problems := complexity_problems(password):
+                raise InvalidRequest(f"the password needs {', '.join(problems)}")
+        verifiers = await services.authentication.passwords.work(
+            lambda: verifiers_of(password, entropy, *rounds)
+        )
+        commands += [StoreScram(name, verifiers), AlterUser(name, enabled=True)]
+        members.append(f"user:{name}")
+    return (*commands, GrantRole("admin", tuple(members))), way
+
+
+def _member(text: str) -> str:
+    """`p:alice` and `alice` both mean `user:alice`."""
+    kind, colon, name = text.partition(":")
+    if colon and kind.lower() in ("user", "group"):
+        return text
+    return f"user:{name if colon and kind == 'p' else text}"

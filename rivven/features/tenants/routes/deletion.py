@@ -1,0 +1,76 @@
+"""Routes that erase or delete a tenant, and that delete a namespace."""
+
+from __future__ import annotations
+
+from rivven.api.rules import Permission, Reach
+from rivven.audit.events import principal_text
+from rivven.features.tenants.routes.namespaces import AUDITED
+from rivven.http.admin.erasures import JSON
+from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.services import AdminServices
+from rivven.types import Operation
+
+
+def routes(services: AdminServices) -> list[Route]:
+    async def end_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
+        tenant = services.metadata.image.realms.tenant(call.path["tenant"])
+        principal = principal_text(call.subject.principal)
+        return await services.tenant_care().end(tenant.name, tenant.number, principal, erase=erase)
+
+    async def erase(call: AdminRequest) -> Raw:
+        certificate = await end_tenant(call, erase=True)
+        assert certificate is not None
+        return Raw(certificate)
+
+    async def delete(call: AdminRequest) -> None:
+        await end_tenant(call, erase=False)
+
+    async def delete_namespace(call: AdminRequest) -> None:
+        realms = services.metadata.image.realms
+        # The request may have waited while its tenant ended and another took the name.
+        tenant = realms.tenant(call.path["tenant"], None if call.realm is None else call.realm.number)
+        found = realms.namespace(f"{tenant.name}/{call.path['namespace']}")
+        await services.tenant_care().end(found.name, found.number, "", erase=False)
+
+    alter = Permission(Operation.ALTER)
+    return [
+        Route(
+            "POST",
+            "/v1/tenants/{tenant}/erase",
+            Reach.OPERATOR,
+            alter,
+            erase,
+            "Delete a tenant and destroy its key for ever; the answer is the erasure certificate",
+            JSON,
+            audited="key_change",
+            target="tenant:{tenant}",
+            facts=lambda _call: {"operation": "erase"},
+            revokes=True,
+        ),
+        Route(
+            "DELETE",
+            "/v1/tenants/{tenant}",
+            Reach.OPERATOR,
+            alter,
+            delete,
+            "Delete a tenant with all that it has; its key stays, so backups can still be read",
+            status=204,
+            audited=AUDITED,
+            target="tenant:{tenant}",
+            revokes=True,
+        ),
+        Route(
+            "DELETE",
+            "/v1/tenants/{tenant}/namespaces/{namespace}",
+            Reach.TENANT,
+            alter,
+            delete_namespace,
+            "Delete a namespace with its topics, groups and rules",
+            status=204,
+            audited=AUDITED,
+            target="namespace:{tenant}/{namespace}",
+            revokes=True,
+            in_realms=True,
+            operator=alter,
+        ),
+    ]

@@ -1,0 +1,72 @@
+"""An invitation is a login for one route, with which a tenant makes its own first administrator."""
+
+from __future__ import annotations
+
+from rivven.api.rules import Open, Reach
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.realms import SetUpTenant, is_invited
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.tenants.logins import realm_problem
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admit_admins, digest_of
+from rivven.features.tenants.routes.namespaces import DisplayName
+from rivven.http.admin.authentication import unauthenticated
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.identity.authenticator import Authenticated, Credential, Rejected
+from rivven.types import Principal
+
+
+class Initialization(FirstAdmins):
+    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+
+    display_name: DisplayName | None = None
+
+
+class InvitationLogin:
+    """Implements `BearerVerifier`. The principal has the name of the tenant that is invited."""
+
+    def __init__(self, metadata: MetadataService) -> None:
+        self._metadata = metadata
+
+    def verify(self, text: str, host: str, now_ms: int, *, realm: str = "") -> Authenticated | Rejected:
+        """An invitation names its tenant itself, and its route selects no `realm`."""
+        realms, digest = self._metadata.image.realms, digest_of(text)
+        for tenant in realms.tenants.values():
+            if is_invited(tenant, digest, now_ms):
+                if problem := realm_problem(realms, tenant.name, host):
+                    return Rejected(problem)
+                credential = Credential("invitation", digest, tenant.number)
+                return Authenticated(Principal("Invitation", tenant.name), credential=credential)
+        return Rejected("the invitation is unknown, used or expired")
+
+
+def routes(services: AdminServices) -> list[Route]:
+
+    async def initialize(call: AdminRequest) -> WayIn:
+        commands, way = await admit_admins(call.body, services)
+        used = call.identity.credential
+        command = SetUpTenant(call.path["tenant"], used.version, commands, used.id, call.body.display_name)
+        try:
+            await services.metadata.submit(command)
+        except RivvenError as error:
+            if error.code in (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.RESOURCE_NOT_FOUND):
+                raise unauthenticated() from None  # Another request has used it since the login.
+            raise
+        return way
+
+    return [
+        Route(
+            "POST",
+            "/v1/tenants/{tenant}/initialize",
+            Reach.OPEN,
+            Open("the invitation is the login"),
+            initialize,
+            "Make a tenant's first administrator, with its invitation as the Bearer token",
+            WayIn,
+            request=Initialization,
+            audited="user_change",
+            target="tenant:{tenant}",
+            facts=lambda call: {"change": "initialize", "operator": False} | call.body.audited(),
+            invited=True,
+        )
+    ]

@@ -1,0 +1,233 @@
+"""Routes by which a namespace exports a topic to another one, and that one imports it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.cluster.metadata.tenants.sharing import (
+    UNMASK_MAX,
+    ExportTopic,
+    ImportTopic,
+    Sharing,
+    TopicExport,
+    TopicImport,
+    WithdrawExport,
+    WithdrawImport,
+    export_behind,
+)
+from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
+from rivven.errors import InvalidRequest
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.protocol.namespaces import local, realm_of
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.api.realms import Realm
+
+_NAMESPACE = "[a-z0-9-]{1,30}/[a-z0-9-]{1,30}"
+_TOPIC = f"[a-zA-Z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}"
+
+
+class ExportRequest(Input):
+    """The owner's consent. The answer is the same whether or not the other namespace exists."""
+
+    topic: str = Field(pattern=f"^{_TOPIC}$")
+    to: str = Field(pattern=f"^{_NAMESPACE}$", description="A namespace, such as zeta/prod.")
+    unmask: list[Annotated[str, Field(pattern=f"^{_TOPIC}$")]] = Field(
+        default=[], max_length=UNMASK_MAX, description="Rules that do not mask the topic for that namespace."
+    )
+
+
+class ExportInfo(BaseModel):
+    """One export. Times are milliseconds since 1970."""
+
+    topic: str
+    to: str
+    unmask: list[str]
+    created_ms: int
+
+
+class ImportRequest(Input):
+    """The reader's consent."""
+
+    source: str = Field(pattern=f"^{_NAMESPACE}/{_TOPIC}$", description="Such as acme/prod/orders.")
+    alias: str | None = Field(
+        default=None, pattern=f"^{_TOPIC}$", description="Its name here. Null keeps the owner's name."
+    )
+
+    @property
+    def local_name(self) -> str:
+        return self.alias or self.source.rpartition("/")[2]
+
+
+class ImportInfo(BaseModel):
+    """One import. Times are milliseconds since 1970."""
+
+    alias: str
+    source: str
+    readable: bool = Field(description="False once the owner has withdrawn the export or deleted the topic.")
+    created_ms: int
+
+
+def _namespace(call: AdminRequest) -> Realm:
+    if call.realm is None or "/" not in call.realm.name:
+        raise InvalidRequest("only namespaces share topics; log in as user@tenant/namespace")
+    return call.realm
+
+
+def _export_info(topic: str, export: TopicExport) -> ExportInfo:
+    return ExportInfo(topic=topic, to=export.to, unmask=list(export.unmask), created_ms=export.created_ms)
+
+
+def _import_info(realm: Realm, entry: TopicImport) -> ImportInfo:
+    return ImportInfo(
+        alias=entry.alias,
+        source=f"{realm_of(entry.source)}/{local(entry.source)}",
+        readable=export_behind(realm.metadata.image, realm.name, entry.source) is not None,
+        created_ms=entry.created_ms,
+    )
+
+
+async def _exports(call: AdminRequest) -> Listing[ExportInfo]:
+    found = []
+    if call.realm is not None:
+        image = call.realm.metadata.image
+        for export in image.of(Sharing).exports.values():
+            if topic := image.topics_by_id.get(export.topic_id):
+                found.append((local(topic.name), export))
+    return page(found, lambda each: f"{each[0]}/{each[1].to}", lambda each: _export_info(*each), call.query)
+
+
+async def _export(call: AdminRequest) -> ExportInfo:
+    realm, topic = _namespace(call), call.stored(call.body.topic)
+    call.require(Operation.READ, ResourceType.TOPIC, topic)
+    unmask = tuple(sorted(set(call.body.unmask)))
+    for rule in unmask:
+        call.require(Operation.UNMASK, ResourceType.RULE, rule)
+    made = await realm.metadata.submit(ExportTopic(topic, call.body.to, unmask))
+    return _export_info(call.body.topic, made)
+
+
+async def _withdraw_export(call: AdminRequest) -> None:
+    await _namespace(call).metadata.submit(WithdrawExport(call.stored(call.path["topic"]), _target(call)))
+
+
+def _target(call: AdminRequest) -> str:
+    return f"{call.path['to_tenant']}/{call.path['to_namespace']}"
+
+
+async def _imports(call: AdminRequest) -> Listing[ImportInfo]:
+    if (realm := call.realm) is None:
+        return Listing(items=[])
+    found = realm.metadata.image.of(Sharing).imports
+    return page(found, str, lambda alias: _import_info(realm, found[alias]), call.query)
+
+
+async def _import(call: AdminRequest) -> ImportInfo:
+    realm, (owner, _, topic) = _namespace(call), call.body.source.rpartition("/")
+    command = ImportTopic(realm.name, owner, topic, call.body.local_name)
+    return _import_info(realm, await realm.metadata.submit(command))
+
+
+async def _withdraw_import(call: AdminRequest) -> None:
+    await _namespace(call).metadata.submit(WithdrawImport(call.path["alias"]))
+
+
+def routes() -> list[Route]:
+    return [*_export_routes(), *_import_routes()]
+
+
+def _export_routes() -> list[Route]:
+    return [
+        Route(
+            "GET",
+            "/v1/exports",
+            Reach.NAMESPACE,
+            Permission(Operation.DESCRIBE),
+            _exports,
+            "The topics that this namespace exports",
+            Listing[ExportInfo],
+            query=PageQuery,
+            in_realms=True,
+        ),
+        Route(
+            "POST",
+            "/v1/exports",
+            Reach.NAMESPACE,
+            Permission(Operation.ALTER),
+            _export,
+            "Let another namespace import a topic; it also takes read on it, and unmask on each lifted rule",
+            ExportInfo,
+            ExportRequest,
+            status=201,
+            audited="acl_change",
+            names=lambda call: f"export:{call.body.topic}",
+            facts=lambda call: (
+                {"to": call.body.to} | ({"unmask": call.body.unmask} if call.body.unmask else {})
+            ),
+            revokes=True,
+            in_realms=True,
+        ),
+        Route(
+            "DELETE",
+            "/v1/exports/{topic}/{to_tenant}/{to_namespace}",
+            Reach.NAMESPACE,
+            Permission(Operation.ALTER),
+            _withdraw_export,
+            "Withdraw an export",
+            status=204,
+            audited="acl_change",
+            target="export:{topic}",
+            facts=lambda call: {"to": _target(call)},
+            revokes=True,
+            in_realms=True,
+        ),
+    ]
+
+
+def _import_routes() -> list[Route]:
+    return [
+        Route(
+            "GET",
+            "/v1/imports",
+            Reach.NAMESPACE,
+            Permission(Operation.DESCRIBE),
+            _imports,
+            "The topics that this namespace imports",
+            Listing[ImportInfo],
+            query=PageQuery,
+            in_realms=True,
+        ),
+        Route(
+            "POST",
+            "/v1/imports",
+            Reach.NAMESPACE,
+            Permission(Operation.ALTER),
+            _import,
+            "Give a topic that is exported to this namespace a name in it",
+            ImportInfo,
+            ImportRequest,
+            status=201,
+            audited="acl_change",
+            names=lambda call: f"import:{call.body.local_name}",
+            facts=lambda call: {"source": call.body.source},
+            in_realms=True,
+        ),
+        Route(
+            "DELETE",
+            "/v1/imports/{alias}",
+            Reach.NAMESPACE,
+            Permission(Operation.ALTER),
+            _withdraw_import,
+            "Withdraw an import",
+            status=204,
+            audited="acl_change",
+            target="import:{alias}",
+            revokes=True,
+            in_realms=True,
+        ),
+    ]

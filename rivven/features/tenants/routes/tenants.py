@@ -1,0 +1,323 @@
+"""Routes with which the operator makes, shows, changes and suspends tenants, and lets a tenant back in."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any
+
+from msgspec.structs import replace
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.audit.events import principal_text
+from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.cluster.metadata.regions import checked_regions
+from rivven.cluster.metadata.tenants.quotas import quota_changes
+from rivven.cluster.metadata.tenants.realms import (
+    KEY_CHARACTERS_MAX,
+    NETWORKS_MAX,
+    QUOTAS,
+    ChangeTenant,
+    CreateTenant,
+    SetUpTenant,
+    State,
+    Tenant,
+)
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admit_admins, invite
+from rivven.features.tenants.routes.namespaces import (
+    AUDITED,
+    DisplayName,
+    GivenQuotas,
+    Name,
+    quota_facts,
+    shown_quotas,
+)
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.protocol.namespaces import looks_stored
+from rivven.rights.authorizer import Action
+from rivven.rights.explain import Explainer
+from rivven.text import REGIONS_MAX
+from rivven.types import CLUSTER_NAME, Operation, ResourceType
+
+SHARED_TOPICS = (GROUP_TOPIC, TRANSACTION_TOPIC, "__rivven_audit")
+"""They hold records of all tenants."""
+
+Networks = Annotated[
+    list[Annotated[str, Field(max_length=60)]],
+    Field(max_length=NETWORKS_MAX, description="Where its clients may come from; empty for anywhere."),
+]
+Regions = Annotated[
+    list[Annotated[str, Field(max_length=63)]],
+    Field(max_length=REGIONS_MAX, description="Where its data may be; empty for anywhere."),
+]
+
+
+class TenantInfo(BaseModel):
+    """One tenant."""
+
+    name: str
+    display_name: str
+    state: str = Field(description="active, suspended or erasing.")
+    quotas: dict[str, int | float]
+    used: dict[str, int] = Field(description="What it has of each quota that is a count.")
+    key: str | None = Field(description="The name of the key that encrypts its topics.")
+    key_rotation_days: int | None
+    networks: list[str]
+    regions: list[str]
+    invitation_expires_at_ms: int | None = Field(description="Null unless an invitation is unused.")
+
+
+class AdminRecovery(FirstAdmins):
+    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+
+    invite: bool = Field(default=False, description="Answer with an invitation instead, good for a day.")
+
+
+class NewTenant(AdminRecovery):
+    """A tenant to be made, with its namespace `default` and its first administrator."""
+
+    name: Name = Field(description="Lower-case letters, digits and single hyphens.")
+    display_name: DisplayName = ""
+    quotas: GivenQuotas = {}
+    key: str | None = Field(
+        default=None,
+        max_length=KEY_CHARACTERS_MAX,
+        description="Its key at the provider; a keyring makes one.",
+    )
+    key_rotation_days: int | None = None
+    networks: Networks = []
+    regions: Regions = []
+
+
+class TenantChange(Input):
+    """What to change; what is null or not named stays."""
+
+    display_name: DisplayName | None = None
+    quotas: GivenQuotas = {}
+    key_rotation_days: int | None = Field(default=None, description="0 gives it the broker's value.")
+    networks: Networks | None = None
+    regions: Regions | None = None
+
+
+class TenantEntered(WayIn):
+    """The tenant, and how its administrator logs in."""
+
+    tenant: TenantInfo
+
+
+class TenantCreated(TenantEntered):
+    """The new tenant, and how its administrator logs in."""
+
+    affected: list[str] = Field(
+        description="Who loses Read on the internal topics with this first tenant, for lack of Alter."
+    )
+
+
+class TenantRoutes:
+    def __init__(self, services: AdminServices, explainer: Explainer) -> None:
+        self._services = services
+        self._metadata = services.metadata
+        self._explainer = explainer
+
+    async def listing(self, call: AdminRequest) -> Listing[TenantInfo]:
+        return page(
+            self._metadata.image.realms.tenants.values(), lambda each: each.name, self._shown, call.query
+        )
+
+    async def show(self, call: AdminRequest) -> TenantInfo:
+        return self._shown(self._named(call))
+
+    async def create(self, call: AdminRequest) -> TenantCreated:
+        body, image = call.body, self._metadata.image
+        self._check_keys(body.key, body.key_rotation_days)
+        tenant = Tenant(
+            body.name,
+            display_name=body.display_name,
+            quotas={name: value for name, value in quota_changes(body.quotas) if value is not None},
+            key_rotation_days=body.key_rotation_days,
+            networks=tuple(body.networks),
+            regions=self._regions(call, body.name),
+        )
+        # A trial refuses before a password costs a second, and before an older leader gets the command.
+        image.realms.decide(CreateTenant(tenant), image, call.now_ms)
+        if self._services.keys is not None:
+            tenant = replace(tenant, key=await self._services.tenant_care().key_for(body.name, body.key))
+        affected = []
+        if not image.realms.last_number:
+            await self._check_root_ids()
+            affected = await self._affected()
+        first: tuple[Any, ...] = ()
+        if body.invite:
+            invitation, way = invite(body, self._services.entropy, call.now_ms)
+            tenant = replace(tenant, invitation=invitation)
+        else:
+            first, way = await admit_admins(body, self._services)
+        made = await self._metadata.submit(CreateTenant(tenant, first))
+        return TenantCreated(**dict(way), tenant=self._shown(made), affected=affected)
+
+    async def change(self, call: AdminRequest) -> TenantInfo:
+        body = call.body
+        self._check_keys(None, body.key_rotation_days)
+        command = ChangeTenant(
+            self._named(call).name,
+            quotas=quota_changes(body.quotas),
+            key_rotation_days=body.key_rotation_days,
+            networks=None if body.networks is None else tuple(body.networks),
+            display_name=body.display_name,
+            regions=None if body.regions is None else self._regions(call, call.path["tenant"]),
+        )
+        return self._shown(await self._metadata.submit(command))
+
+    async def set_state(self, state: State, call: AdminRequest) -> TenantInfo:
+        return self._shown(await self._metadata.submit(ChangeTenant(self._named(call).name, state)))
+
+    async def recover(self, call: AdminRequest) -> TenantEntered:
+        tenant = self._named(call)
+        command: ChangeTenant | SetUpTenant
+        if call.body.invite:
+            invitation, way = invite(call.body, self._services.entropy, call.now_ms)
+            command = ChangeTenant(tenant.name, invitation=invitation, number=tenant.number)
+        else:
+            commands, way = await admit_admins(call.body, self._services)
+            command = SetUpTenant(tenant.name, tenant.number, commands)
+        return TenantEntered(**dict(way), tenant=self._shown(await self._metadata.submit(command)))
+
+    def _named(self, call: AdminRequest) -> Tenant:
+        return self._metadata.image.realms.tenant(call.path["tenant"])
+
+    def _shown(self, tenant: Tenant) -> TenantInfo:
+        realms = self._metadata.image.realms
+        return TenantInfo(
+            name=tenant.name,
+            display_name=tenant.display_name,
+            state=tenant.state,
+            quotas=shown_quotas(tenant.quotas),
+            used={name: realms.held(tenant.name, name) for name, kind in QUOTAS.items() if kind == "count"},
+            key=tenant.key,
+            key_rotation_days=tenant.key_rotation_days,
+            networks=list(tenant.networks),
+            regions=list(tenant.regions),
+            invitation_expires_at_ms=tenant.invitation.expires_at_ms if tenant.invitation else None,
+        )
+
+    def _regions(self, call: AdminRequest, name: str) -> tuple[str, ...]:
+        """The machine checks them again. An older leader would not understand the command."""
+        try:
+            return checked_regions(call.body.regions, self._metadata.image, f"tenant {name}")
+        except RivvenError as error:
+            if error.code is ErrorCode.POLICY_VIOLATION:
+                who = principal_text(call.subject.principal)
+                self._services.regions().refuse("", f"tenant:{name}", error.message, who, call.subject.host)
+            raise
+
+    def _check_keys(self, key: str | None, days: int | None) -> None:
+        if (key is not None or days) and self._services.keys is None:
+            raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
+
+    async def _check_root_ids(self) -> None:
+        """Once there is a tenant, such an id would be taken for one of a namespace."""
+        with_settings = self._metadata.image.of(GroupConfigs).by_group
+        found = [f"group {name}" for name in with_settings if looks_stored(name)]
+        found = sorted({*found, *await self._services.ids_like_stored_names()})
+        if found:
+            raise Problem(
+                409, f"these ids look like those of a namespace; delete them first: {', '.join(found[:10])}"
+            )
+
+    async def _affected(self) -> list[str]:
+        holds = self._explainer.holds
+        alter = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
+        reads = [Action(Operation.READ, ResourceType.TOPIC, name) for name in SHARED_TOPICS]
+        found = []
+        async for some in this_turn().slices(self._explainer.candidates(), 20):
+            for member in some:
+                if any(holds(member, read).allowed for read in reads) and not holds(member, alter).allowed:
+                    found.append(member)
+        return found
+
+
+def routes(services: AdminServices, explainer: Explainer) -> list[Route]:
+    tenants, alter, one = (
+        TenantRoutes(services, explainer),
+        Permission(Operation.ALTER),
+        "/v1/tenants/{tenant}",
+    )
+
+    def operators(method: Any, path: str, *rest: Any, **named: Any) -> Route:
+        return Route(method, path, Reach.OPERATOR, alter, *rest, **named)
+
+    return [
+        operators("GET", "/v1/tenants", tenants.listing, "All tenants", Listing[TenantInfo], query=PageQuery),
+        operators(
+            "POST",
+            "/v1/tenants",
+            tenants.create,
+            "Make a tenant, its namespace default and its first administrator",
+            TenantCreated,
+            request=NewTenant,
+            status=201,
+            audited=AUDITED,
+            names=lambda call: f"tenant:{call.body.name}",
+            facts=lambda call: call.body.audited() | quota_facts(call),
+        ),
+        Route(
+            "GET",
+            one,
+            Reach.TENANT,
+            Permission(Operation.DESCRIBE),
+            tenants.show,
+            "One tenant",
+            TenantInfo,
+            in_realms=True,
+            operator=alter,
+        ),
+        *_changes(tenants, partial(operators, audited=AUDITED, target="tenant:{tenant}", revokes=True), one),
+    ]
+
+
+def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> list[Route]:
+    return [
+        changes(
+            "PATCH",
+            one,
+            tenants.change,
+            "Change a tenant's quotas, networks and regions",
+            TenantInfo,
+            request=TenantChange,
+            facts=lambda call: call.body.model_dump(exclude_defaults=True) | quota_facts(call),
+        ),
+        changes(
+            "POST",
+            f"{one}/suspend",
+            partial(tenants.set_state, "suspended"),
+            "Keep all of a tenant's clients out; their sessions end, and its data stays",
+            TenantInfo,
+            facts=lambda _call: {"change": "suspend"},
+        ),
+        changes(
+            "POST",
+            f"{one}/resume",
+            partial(tenants.set_state, "active"),
+            "Let a suspended tenant's clients in again",
+            TenantInfo,
+            facts=lambda _call: {"change": "resume"},
+            revokes=False,
+        ),
+        changes(
+            "POST",
+            f"{one}/recover-admin",
+            tenants.recover,
+            "Give a tenant an administrator again; its own audit trail shows this",
+            TenantEntered,
+            request=AdminRecovery,
+            audited="user_change",
+            facts=lambda call: {"change": "recover-admin"} | call.body.audited(),
+        ),
+    ]

@@ -1,0 +1,221 @@
+"""The routes that give a tenant's short tokens for its other credentials, and those of the signing keys.
+
+The dispatch has checked the credential before a handler runs. Only the console reads cookies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Literal
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Open, Permission, Reach, Self_
+from rivven.audit.events import Fact
+from rivven.cluster.metadata.tenants.idp_issuers import RotateSigningKey
+from rivven.core.actions import WordError
+from rivven.http.admin.authentication import unauthenticated
+from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX
+from rivven.types import Operation
+
+if TYPE_CHECKING:
+    from rivven.features.tenants.jwt import TenantJwts
+    from rivven.features.tenants.token_exchange import Wish
+
+TENANT = "/v1/tenants/{tenant}"
+
+EXCHANGED_SECONDS_MAX = 900
+
+Words = Annotated[list[Annotated[str, Field(max_length=1_200)]], Field(max_length=100)]
+
+
+class ExchangeRequest(Input):
+    """What the token is to be good for, at most. Without either list, that is all that the caller holds."""
+
+    requested: Words | None = Field(default=None, description="Actions, such as stream.publish.")
+    resources: Words | None = Field(default=None, description="Objects, such as namespace:acme/prod.")
+
+
+class AccessToken(BaseModel):
+    """A JWT for Kafka's OAUTHBEARER and for the header Authorization."""
+
+    access_token: str
+    token_type: Literal["Bearer"] = "Bearer"  # noqa: S105 - a name
+    expires_in: int = Field(description="Seconds.")
+    scope: str = Field(description="The requested words if all were granted, or else what the token has.")
+    issued_token_type: str = ACCESS_TOKEN
+
+
+class ExchangedToken(AccessToken):
+    """The same token under both names."""
+
+    felix_token: str
+
+
+class PublicKeySet(BaseModel):
+    """The previous, the current and the next signing key (RFC 7517)."""
+
+    keys: list[dict[str, str]]
+
+
+class SigningRotation(Input):
+    """How to rotate."""
+
+    now: bool = Field(default=False, description="Drop the earlier keys at once, and with them their tokens.")
+
+
+class SigningKeyInfo(BaseModel):
+    """The key that signs from now on."""
+
+    kid: str
+    generation: int
+
+
+class ExchangeRoutes:
+    def __init__(self, services: AdminServices) -> None:
+        self._services = services
+
+    async def exchange(self, call: AdminRequest) -> ExchangedToken:
+        from rivven.features.tenants.token_exchange import wishes_of
+
+        body = call.body or ExchangeRequest()
+        actions, objects = body.requested or (), body.resources or ()
+        try:
+            made = await self._issue(call, wishes_of(actions, objects), [*actions, *objects])
+        except WordError as error:
+            raise Problem(422, str(error)) from None
+        return ExchangedToken(**dict(made), felix_token=made.access_token)
+
+    async def token(self, call: AdminRequest) -> AccessToken:
+        from rivven.features.tenants.token_exchange import wishes_of_scope
+
+        try:
+            return await self._issue(
+                call, wishes_of_scope(call.body.scope, call.body.resources), call.body.scope
+            )
+        except WordError as error:
+            raise OAuthProblem(400, "invalid_scope", str(error)) from None
+
+    async def _issue(
+        self, call: AdminRequest, wishes: Sequence[Wish], requested: Sequence[str]
+    ) -> AccessToken:
+        """Raises WordError, and problems that suit both routes."""
+        from rivven.features.tenants.token_exchange import narrowed, oauth_scope
+
+        identity, tenant = call.identity, call.realm
+        assert tenant is not None
+        if identity.credential.kind not in ("jwt", "token", "password"):
+            raise Problem(403, "only a provider's JWT, an API token or a password can be exchanged")
+        jwts = await self._signing()
+        # The credential may have been revoked during the waits since its check.
+        subject, now_ms = replace(call.subject, principal=identity.principal), self._services.clock.now_ms()
+        ends_s = now_ms // 1000 + EXCHANGED_SECONDS_MAX
+        if identity.expires_at_ms is not None:
+            ends_s = min(ends_s, identity.expires_at_ms // 1000)
+        ended = any(check(subject, identity.credential) for check in tenant.validators)
+        if ended or not tenant.active or ends_s * 1000 <= now_ms:
+            raise unauthenticated()
+        found = narrowed(jwts.live, subject, wishes)
+        if found is None:
+            raise OAuthProblem(403, "invalid_scope", "you hold none of the permissions that you ask for")
+        realm, scope = found
+        text, token_id = jwts.sign(realm, replace(identity, scope=scope, expires_at_ms=ends_s * 1000), now_ms)
+        if len(text) > TOKEN_CHARACTERS_MAX:
+            raise WordError(
+                f"With its groups the token would have more than {TOKEN_CHARACTERS_MAX} characters."
+            )
+        call.made = f"exchanged-token:{token_id}"
+        call.outcome = {"realm": realm.name, "perms": list(scope), "expires_at_ms": ends_s * 1000}
+        granted = oauth_scope(realm.name, scope, wishes, requested)
+        return AccessToken(access_token=text, expires_in=ends_s - now_ms // 1000, scope=granted)
+
+    async def key_set(self, call: AdminRequest) -> PublicKeySet:
+        keys = (await self._signing()).keys(call.path["tenant"])
+        return PublicKeySet(keys=[key.jwk for key in keys.by_kid.values()])
+
+    async def rotate(self, call: AdminRequest) -> SigningKeyInfo:
+        assert call.realm is not None
+        jwts = await self._signing()
+        rotated = await call.realm.metadata.submit(RotateSigningKey(call.body is not None and call.body.now))
+        return SigningKeyInfo(kid=jwts.keys(call.realm.name).current.kid, generation=rotated.current)
+
+    async def _signing(self) -> TenantJwts:
+        services = self._services
+        jwts = services.tenant_jwts()
+        if jwts is None:
+            raise not_found("this broker has no tenants")
+        if await services.broker_secrets.make_signing_secret() and services.membership is not None:
+            await services.membership.unheard()  # The first token may go to any node at once.
+        return jwts
+
+
+def _facts(call: AdminRequest) -> dict[str, Fact]:
+    origin, body = call.identity.credential, call.body
+    facts: dict[str, Fact] = {"operation": "exchange", "origin": origin.kind, "origin_id": origin.id}
+    if isinstance(body, TokenForm):
+        facts["grant_type"] = body.grant_type
+    return facts | dict(call.outcome)
+
+
+def routes(services: AdminServices) -> list[Route]:
+    handlers, alter = ExchangeRoutes(services), Permission(Operation.ALTER)
+    exchanging = partial(
+        Route,
+        "POST",
+        reach=Reach.TENANT,
+        permission=Self_("the token can do no more than its caller"),
+        audited="token_change",
+        target="exchanged-token",
+        facts=_facts,
+        in_realms=True,
+        for_tenant="all",
+    )
+    return [
+        exchanging(
+            f"{TENANT}/token/exchange",
+            handler=handlers.exchange,
+            summary="Exchange a provider's JWT, an API token or a password for a short, narrower token",
+            response=ExchangedToken,
+            request=ExchangeRequest,
+            optional_body=True,
+        ),
+        exchanging(
+            f"{TENANT}/token",
+            handler=handlers.token,
+            summary="OAuth's token endpoint, for forms: token-exchange, client_credentials and jwt-bearer",
+            response=AccessToken,
+            oauth_form=True,
+        ),
+        Route(
+            "GET",
+            f"{TENANT}/.well-known/jwks.json",
+            Reach.OPEN,
+            Open("the keys are public, and an unknown tenant has some too"),
+            handlers.key_set,
+            "The keys that verify a tenant's exchanged tokens",
+            PublicKeySet,
+        ),
+        Route(
+            "POST",
+            f"{TENANT}/rotate-key",
+            Reach.TENANT,
+            alter,
+            handlers.rotate,
+            "Sign a tenant's exchanged tokens with its next key",
+            SigningKeyInfo,
+            request=SigningRotation,
+            optional_body=True,
+            audited="key_change",
+            target="tenant:{tenant}",
+            facts=lambda call: {"operation": "rotate", "now": call.body is not None and call.body.now},
+            revokes=True,
+            in_realms=True,
+            operator=alter,
+        ),
+    ]

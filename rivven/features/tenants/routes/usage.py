@@ -1,0 +1,133 @@
+"""Routes that show what a tenant and its namespaces use in the whole cluster."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.realms import Namespace, Tenant
+from rivven.errors import RivvenError
+from rivven.features.tenants.routes.namespaces import shown_quotas
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.exposition import CONTENT_TYPE, render_families
+from rivven.types import Operation
+
+FiguresOf = Callable[[Collection[int]], Awaitable[Mapping[int, Mapping[int, Mapping[str, float]]]]]
+"""Gives the figures of the realms with these numbers, by realm and node."""
+
+
+class NamespaceUsage(BaseModel):
+    """What one namespace uses."""
+
+    name: str = Field(description="With its tenant, as in acme/prod.")
+    quotas: dict[str, int | float]
+    used: dict[str, int | float] = Field(
+        description="What it has now, by the name of the quota; and counters since each node's start."
+    )
+
+
+class TenantUsage(BaseModel):
+    """What a tenant uses, in all and in each namespace."""
+
+    name: str
+    quotas: dict[str, int | float]
+    used: dict[str, int | float] = Field(description="Its namespaces together, and its users and namespaces.")
+    namespaces: list[NamespaceUsage]
+
+
+class UsageRoutes:
+    def __init__(self, metadata: MetadataService, figures: FiguresOf) -> None:
+        self._metadata = metadata
+        self._figures = figures
+
+    async def of_tenant(self, call: AdminRequest) -> TenantUsage:
+        tenant, namespaces = self._named(call)
+        found = await self._ask(namespaces)
+        every = [figures for by_node in found.values() for figures in by_node.values()]
+        return TenantUsage(
+            name=tenant.name,
+            quotas=shown_quotas(tenant.quotas),
+            used=self._used(tenant, every),
+            namespaces=[self._shown(each, found.get(each.number, {})) for each in namespaces],
+        )
+
+    async def of_namespace(self, call: AdminRequest) -> NamespaceUsage:
+        assert call.realm is not None
+        namespace = self._metadata.image.realms.namespace(call.realm.name, call.realm.number)
+        return self._shown(namespace, (await self._ask([namespace])).get(namespace.number, {}))
+
+    async def metrics(self, call: AdminRequest) -> Raw:
+        """Counters begin anew when their node restarts, so each node has series of its own."""
+        from rivven.telemetry.tenant_metrics import TenantMetrics
+
+        tenant, namespaces = self._named(call)
+        found, metrics = await self._ask(namespaces), TenantMetrics(("tenant", "namespace", "node_id"))
+        for namespace in namespaces:
+            for node, figures in sorted(found.get(namespace.number, {}).items()):
+                if figures:
+                    metrics.add((tenant.name, namespace.name.partition("/")[2], str(node)), figures)
+        return Raw(render_families(metrics.families()))
+
+    def _named(self, call: AdminRequest) -> tuple[Tenant, list[Namespace]]:
+        assert call.realm is not None
+        realms = self._metadata.image.realms
+        tenant = realms.tenant(call.realm.name, call.realm.number)
+        return tenant, sorted(realms.namespaces_of(tenant.name), key=lambda each: each.name)
+
+    async def _ask(self, namespaces: list[Namespace]) -> Mapping[int, Mapping[int, Mapping[str, float]]]:
+        try:
+            return await self._figures([namespace.number for namespace in namespaces])
+        except RivvenError:  # Its text may name the addresses of nodes.
+            reason = "the controller does not have the figures of all nodes; try again"
+            raise Problem(503, reason, headers=[("Retry-After", "1")]) from None
+
+    def _shown(self, namespace: Namespace, by_node: Mapping[int, Mapping[str, float]]) -> NamespaceUsage:
+        used = self._used(namespace, by_node.values())
+        return NamespaceUsage(name=namespace.name, quotas=shown_quotas(namespace.quotas), used=used)
+
+    def _used(
+        self, realm: Tenant | Namespace, every: Iterable[Mapping[str, float]]
+    ) -> dict[str, int | float]:
+        from rivven.telemetry.tenant_metrics import FIGURES
+
+        counts = (
+            "topics",
+            "partitions",
+            "rules",
+            *(("namespaces", "users") if type(realm) is Tenant else ()),
+        )
+        totals = Counter({quota: self._metadata.image.realms.held(realm.name, quota) for quota in counts})
+        for figures in (dict.fromkeys(FIGURES, 0), *every):
+            totals.update(figures)
+        return shown_quotas({name: round(total, 3) for name, total in totals.items()})
+
+
+def routes(metadata: MetadataService, figures: FiguresOf) -> list[Route]:
+    usage, look = UsageRoutes(metadata, figures), Permission(Operation.DESCRIBE)
+    row = partial(Route, "GET", in_realms=True, operator=Permission(Operation.ALTER))
+    tenant = "/v1/tenants/{tenant}"
+    return [
+        row(f"{tenant}/usage", Reach.TENANT, look, usage.of_tenant, "What a tenant uses", TenantUsage),
+        row(
+            f"{tenant}/namespaces/{{namespace}}/usage",
+            Reach.NAMESPACE,
+            look,
+            usage.of_namespace,
+            "What a namespace uses",
+            NamespaceUsage,
+        ),
+        row(
+            f"{tenant}/metrics",
+            Reach.TENANT,
+            look,
+            usage.metrics,
+            "A tenant's own metrics for Prometheus",
+            Media(CONTENT_TYPE),
+        ),
+    ]

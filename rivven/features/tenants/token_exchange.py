@@ -1,0 +1,196 @@
+"""Decides what an exchange gives: for which realm the token is, and which scope it has."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from string import punctuation
+from urllib.parse import quote
+
+from rivven.api.realms import LiveRealms, Realm
+from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
+from rivven.core.actions import (
+    CLUSTER,
+    EVERY_NAMESPACE,
+    POLICY_ACTIONS,
+    RBAC_ACTIONS,
+    UNMASK,
+    Grant,
+    Permit,
+    WordError,
+    grants_of,
+    parse_object,
+    permits_within,
+    policies_of,
+)
+from rivven.protocol.namespaces import tenant_of
+from rivven.rights.authorizer import Subject
+from rivven.rights.narrowing import Rights, common, held, manages, rights_of, rights_of_scope, scope_of
+from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
+from rivven.types import WILDCARD, ResourceType
+
+NAMESPACES_COMPARED_MAX = 32
+"""Namespaces with rules of their own in which the rights for a token of a whole tenant are looked up."""
+
+WISHES_MAX = 200
+"""Pairs of an action and an object in one exchange."""
+
+SCOPE_CHARACTERS_MAX = 8_192
+"""Leaves room for groups in a token of 16 KiB."""
+
+Wish = tuple[str | None, str | None]
+"""An action and an object of the tenants' grammar. None leaves that one open."""
+
+_TOO_MANY = f"An exchange asks for at most {WISHES_MAX} pairs of an action and an object."
+_MANAGING = ("tenant.manage", "ns.manage")
+_CLUSTER = ResourceType.CLUSTER
+_OF_TENANT = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
+_EVERYTHING = ("*", *RBAC_ACTIONS)
+_IN_OAUTH_SCOPE = punctuation.replace('"', "").replace("\\", "")
+"""What RFC 6749 3.3 allows in a word of a scope, besides letters and digits."""
+
+
+def wishes_of(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
+    """Each action on each object. Raises WordError."""
+    if len(actions) * len(objects) > WISHES_MAX:
+        raise WordError(_TOO_MANY)
+    return [(action, each) for action in (actions or (None,)) for each in (objects or (None,))]
+
+
+def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish]:
+    """OAuth's `scope` has actions, objects, and pairs such as ``stream.publish:stream:acme/prod/orders``."""
+    actions, objects, pairs = [], list(resources), list[Wish]()
+    for word in words:
+        first, colon, rest = word.partition(":")
+        if not colon:
+            actions.append(word)
+        elif "." in first or first == UNMASK:
+            pairs.append((first, rest))
+        else:
+            objects.append(word)
+    return pairs + (wishes_of(actions, objects) if actions or objects or not pairs else [])
+
+
+def narrowed(
+    live: LiveRealms, subject: Subject, wishes: Sequence[Wish]
+) -> tuple[Realm, tuple[str, ...]] | None:
+    """The realm and the scope of a token for `subject`, or None if nothing remains. Raises WordError."""
+    name, asked = _within(subject.principal.realm, wishes)
+    realm = live.of(name)
+    if realm is None or not realm.active:
+        return None
+    places, unscoped = _places(live, realm), replace(subject, scope=None)
+    ceiling = None if subject.scope is None else rights_of_scope(subject.scope, realm.roles)
+    exact: Rights = {}
+    rough: Rights = {}
+    for place in places or [realm]:
+        wanted = _wanted(asked, place.name if manages(unscoped, place.chain) else "")
+        if realm is not realm.tenant:
+            wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
+        wanted = wanted if ceiling is None else common(wanted, ceiling)
+        _add(rough, wanted)
+        _add(exact, held(wanted, unscoped, place.chain) if places else wanted)
+    if not scope_of(exact):
+        return None
+    for scope in map(scope_of, (exact, rough)):
+        if len(scope) <= SCOPE_ENTRIES_MAX and len(json.dumps(scope)) <= SCOPE_CHARACTERS_MAX:
+            return realm, scope
+    raise WordError("The token would name too many permissions: ask for fewer resources.")
+
+
+def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], requested: Sequence[str]) -> str:
+    """The `scope` of the answer (RFC 8693 2.2.1): the `requested` words if the token has all that they ask
+    for, because some clients fail at any other text, and otherwise the token's actions with their objects."""
+    permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
+    granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
+    if not requested or not all(_fulfils(granted, realm, wish) for wish in wishes):
+        requested = sorted({word for permit in permits for word in _oauth_words(realm, permit)})
+    return " ".join(quote(word, _IN_OAUTH_SCOPE) for word in requested)
+
+
+def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
+    """A wish without an action asks for whatever the caller holds on its object."""
+    name, asked = _within(realm, [wish])
+    wanted = _wanted(asked, tenant_of(realm))
+    if "/" in realm:
+        wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
+    if name != realm or (wish[0] in _MANAGING and not wanted):
+        return False
+    return bool(common(wanted, granted)) if wish[0] is None else _covers(granted, wanted)
+
+
+def _covers(granted: Rights, wanted: Rights) -> bool:
+    both = common(wanted, granted)
+    return all(both.get(pattern, 0) == field for pattern, field in wanted.items())
+
+
+def _oauth_words(realm: str, permit: Permit) -> list[str]:
+    """An entry of a token's scope as pairs of an action and an object, such as a request has."""
+    granted, pairs = rights_of(grants_of(permit), implied=True), list[tuple[str, str]]()
+    for word in {word for word, _ in POLICY_ACTIONS.values()} - {WILDCARD}:
+        [pair] = policies_of(realm, part := Permit(permit.resource, (word,)))
+        fits = pair[0] in POLICY_ACTIONS and pair[1].partition(":")[0] in POLICY_ACTIONS[pair[0]][1]
+        if fits and _covers(granted, rights_of(grants_of(part), implied=False)):
+            pairs.append(pair)
+    if permit.resource == CLUSTER and WILDCARD in permit.actions:
+        pairs += policies_of(realm, Permit(WILDCARD, (WILDCARD,)))
+    elif not pairs:  # The grammar has no action for this right, such as Describe alone.
+        pairs = policies_of(realm, permit)
+    # In a whole tenant, the grammar writes "every stream" as an action on every namespace.
+    return [
+        f"{action}:namespace:{realm}/*" if each == f"stream:{realm}/*/*" else f"{action}:{each}"
+        for action, each in pairs
+    ]
+
+
+def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:
+    """The one realm that the wishes name within the caller's `own`, and the wishes for it."""
+    if len(wishes) > WISHES_MAX:
+        raise WordError(_TOO_MANY)
+    whole = f"{'namespace' if '/' in own else 'tenant'}:{own}"
+    by_realm: dict[str, list[tuple[str | None, str]]] = {}
+    for action, given in wishes:
+        each = whole if given is None else given
+        permits_within("ns.manage" if action is None else action, each)  # It refuses a wrong word.
+        name = parse_object(each).realm
+        if own in (name, tenant_of(name)):
+            by_realm.setdefault(name, []).append((action, each))
+    if len(by_realm) > 1:
+        raise WordError("A token is for one namespace, or for the whole tenant: ask for one at a time.")
+    return next(iter(by_realm.items()), ("", []))
+
+
+def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
+    """The realms whose rules count for a token of this one. The list is empty if they are too many."""
+    if realm.tenant is not realm:
+        return [realm]
+    realms = realm.metadata.image.realms
+    names = [
+        each.name
+        for each in realms.namespaces_of(realm.name)
+        if realms.images[each.name].has_changed or each.name.endswith(f"/{DEFAULT_NAMESPACE}")
+    ]
+    return [realm, *filter(None, map(live.of, names))] if len(names) <= NAMESPACES_COMPARED_MAX else []
+
+
+def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
+    """`managed` is a realm that the caller manages, or empty. Asking to manage is all or nothing."""
+    grants: list[Grant] = []
+    for action, each in asked:
+        if action in _MANAGING and (not managed or (action == "tenant.manage" and "/" in managed)):
+            continue
+        if action is None:
+            permits = [Permit(parse_object(each).resource, _EVERYTHING)]
+        else:
+            permits = [placed.permit for placed in permits_within(action, each)]
+        for permit in permits:
+            # A scope names no realm, so a namespace's cluster in a tenant's token would be the tenant's too.
+            wide = permit.resource == EVERY_NAMESPACE
+            grants += (g for g in grants_of(permit) if not (wide and g.pattern.resource_type is _CLUSTER))
+    return rights_of(grants, implied=False)
+
+
+def _add(rights: Rights, more: Rights) -> None:
+    for pattern, field in more.items():
+        rights[pattern] = rights.get(pattern, 0) | field

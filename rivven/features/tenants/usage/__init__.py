@@ -1,0 +1,1 @@
+"""Measures what each tenant uses, and shares the processor between tenants."""

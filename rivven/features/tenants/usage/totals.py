@@ -1,0 +1,149 @@
+"""Keeps the sums of each namespace on this node in its meter: stored bytes, groups, ids and connections."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable
+
+from rivven.api.throttling import RealmLimits
+from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.tenants.realms import Namespace
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
+from rivven.cluster.metadata.topics import Topics
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.protocol.namespaces import realm_of
+from rivven.rights.meters import REPORT_S, Meter, Meters
+from rivven.rights.quotas import CONNECTIONS
+
+IDLE_ROUNDS = 5
+"""What no request has added to is counted in one of so many rounds, because it may have expired."""
+
+HANDOVER_S = 2 * REPORT_S
+"""A new leader counts a partition only after this time. The old one has reported it gone by then. If both
+counted it for a moment, producers would be refused with an error that they do not retry."""
+
+MeterOf = Callable[[str], Meter | None]
+
+
+class StoredBytes:
+    """Counts one copy of each partition, at its leader. Internal topics lie outside all quotas."""
+
+    def __init__(self, metadata: MetadataService, replicas: Replicas, meters: Meters, meter: MeterOf) -> None:
+        self._metadata, self._replicas, self._meters, self._meter = metadata, replicas, meters, meter
+        self._round = 0
+        self._moved: set[str] = set()
+        self._taken_over: dict[Partition, float] = {}
+        replicas.on_role.append(self._role_changed)
+
+    def _role_changed(self, partition: Partition) -> None:
+        if realm := realm_of(partition.topic_name):
+            self._moved.add(realm)
+            if partition.leads and (partition.log.disk_bytes or partition.remote):
+                self._taken_over[partition] = self._meters.now()
+
+    async def measure(self) -> None:
+        now, meters = self._meters.now(), self._meters
+        moved, self._moved = self._moved, {realm_of(each.topic_name) for each in self._taken_over}
+        self._taken_over = {each: at for each, at in self._taken_over.items() if now - at < HANDOVER_S}
+        due = [
+            namespace
+            for number, namespace in enumerate(self._metadata.image.realms.namespaces.values(), self._round)
+            if number % IDLE_ROUNDS == 0
+            or not self._round
+            or namespace.name in moved
+            or _may_have_changed(meters.by_number.get(namespace.number))
+        ]
+        self._round += 1
+        async for namespace in pausing(due):
+            size = await self._size_of(namespace)
+            if size or namespace.number in meters.by_number:
+                meter = self._meter(namespace.name)
+                if meter is not None and meter.number == namespace.number:
+                    meter.set("storage", size)
+
+    async def _size_of(self, namespace: Namespace) -> int:
+        size, topics = 0, self._metadata.image.of(Topics)
+        own = [*topics.in_namespace(namespace.prefix).values(), *topics.kept_in(namespace.prefix).values()]
+        async for topic in pausing(own):
+            for partition in () if topic.internal else self._replicas.partitions_of(topic.name):
+                if partition.leads and partition not in self._taken_over:
+                    size += partition.stored_bytes
+        return size
+
+
+def _may_have_changed(meter: Meter | None) -> bool:
+    """A namespace that is full is measured in each round, so that it may write soon after a deletion."""
+    if meter is None:
+        return False
+    before, meter.measured = meter.measured, meter.produced.total + meter.mutations.total
+    return meter.measured != before or meter.full is not None
+
+
+class KeyCounts:
+    """Counts groups or transactional ids. `shards` gives the stored names that each machine has."""
+
+    def __init__(
+        self, quota: str, shards: Callable[[], Iterable[Iterable[str]]], meters: Meters, meter: MeterOf
+    ) -> None:
+        self._quota, self._shards, self._meters, self._meter = quota, shards, meters, meter
+        self._admitted: set[str] = set()
+        """The names that were let in since the last count began."""
+        self._rounds_left = 0
+
+    def role_changed(self, partition: Partition) -> None:
+        """A shard that has moved must not be counted here any longer than at its new coordinator."""
+        if partition.topic_name in (GROUP_TOPIC, TRANSACTION_TOPIC):
+            self._rounds_left = 0
+
+    def admit(self, stored: str) -> None:
+        """Count a name that is about to be made. Raises POLICY_VIOLATION beyond a quota."""
+        if stored not in self._admitted and (meter := self._meter(realm_of(stored))) is not None:
+            self._rounds_left = 0
+            meter.take(self._quota)
+            self._admitted.add(stored)
+
+    async def count(self) -> None:
+        self._rounds_left -= 1
+        if self._rounds_left > 0:
+            return
+        self._rounds_left, self._admitted = IDLE_ROUNDS, set()
+        counts = Counter[str]()
+        for keys in self._shards():
+            counts.update(realm_of(key) for key in keys if key[:1] == "@" and key not in self._admitted)
+            await asyncio.sleep(0)
+        counts.update(map(realm_of, self._admitted))
+        for realm in counts:
+            self._meter(realm)
+        for meter in self._meters.by_number.values():
+            if meter.tenant is not None:
+                meter.set(self._quota, counts[meter.name])
+
+
+class ConnectionCounts:
+    """Implements `identity.admission.TenantConnections`."""
+
+    def __init__(self, limits_of: Callable[[str], RealmLimits | None], clock: Clock) -> None:
+        self._limits_of, self._clock = limits_of, clock
+        self._meters: dict[Hashable, Meter] = {}
+
+    def take(self, connection: Hashable, realm: str, host: str) -> str | None:
+        if connection in self._meters or (limits := self._limits_of(realm)) is None:
+            return None
+        # The namespace is known only at the login, so its quotas of addresses cannot hold any earlier.
+        if limits.quotas.use_connection(host, self._clock.monotonic()):
+            return f"the quota {CONNECTIONS} of address {host} is used up"
+        try:
+            limits.meter.take("connections")
+        except RivvenError as error:
+            return error.message
+        self._meters[connection] = limits.meter
+        return None
+
+    def release(self, connection: Hashable) -> None:
+        if (meter := self._meters.pop(connection, None)) is not None:
+            meter.add("connections", -1)

@@ -1,0 +1,69 @@
+"""A topic whose tiering is turned off gets a new folder, to which the backup uploads its disks again.
+
+Until that upload has caught up, the former folder is the backup of the topic: no sweep deletes it, and a
+restore reads it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+from uuid import UUID
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.features.tiered_storage.backup import objects
+from rivven.remote import sealing
+from rivven.remote.bucket import Altered, Missing
+from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, decode_head, topic_folder
+from rivven.remote.store import RemoteStore
+
+MARGIN_MS: Final = 60_000
+"""A node may hear of the new folder late, and its clock may differ from the controller's."""
+
+
+def former_eras(image: MetadataImage, topic_id: UUID) -> list[int]:
+    """The eras of a topic's earlier folders that are not swept yet."""
+    given_up = image.of(RemoteFolders).given_up.values()
+    return [each.era for each in given_up if each.topic_id == topic_id and not each.swept_ms]
+
+
+async def listed_end(store: RemoteStore, topic_id: UUID, era: int, index: int) -> int:
+    """The end of a partition in one folder, or 0 without a sound head. Raises BucketError.
+
+    The signature is not checked, because only the nodes with a replica have the key.
+    """
+    folder = f"{topic_folder(topic_id, era)}{index}/"
+    with store.reporting("reading manifests"):
+        try:
+            stored = (await store.bucket.get(folder + HEAD_NAME, 0, MANIFEST_BYTES_MAX)).data
+            return decode_head(folder, sealing.unchecked(stored)).end
+        except (Missing, Altered):
+            return 0
+
+
+class FormerFolders:
+    """Tells the sweeper which folders the backup still needs."""
+
+    def __init__(self, store: RemoteStore, image: Callable[[], MetadataImage]) -> None:
+        self._store = store
+        self._image = image
+        self._waiting: dict[tuple[UUID, int], tuple[int, int]] = {}
+        """By former folder: the present era, and the first partition that had not caught up in it."""
+
+    async def needed(self, topic_id: UUID, era: int) -> bool:
+        """Whether a folder that was given up has records that the present one lacks. Raises BucketError."""
+        image, store = self._image(), self._store
+        topic, present = image.topics_by_id.get(topic_id), image.of(RemoteFolders).era(topic_id)
+        checked_era, first = self._waiting.pop((topic_id, era), (present, 0))
+        if topic is None or era not in former_eras(image, topic_id):
+            return False
+        for index in range(first if checked_era == present else 0, topic.partitions):
+            if await listed_end(store, topic_id, present, index) < await listed_end(
+                store, topic_id, era, index
+            ):
+                self._waiting[topic_id, era] = present, index
+                # A log that has diverged from its former folder may never reach that folder's end.
+                with store.reporting("reading the backup"):
+                    return (await objects.read_contents(store.bucket)).complete_ms < present + MARGIN_MS
+        return False

@@ -1,0 +1,182 @@
+"""What a running node answers to `rivven remote status` and `rivven remote verify`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import UnknownTopicOrPartition
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.survey import BucketCheck, Unreported, status_of
+from rivven.features.tiered_storage.service import Tiering
+from rivven.keys.topic_ring import TopicKey
+from rivven.remote import sealing
+from rivven.remote.archive import Archive
+from rivven.remote.bucket import Altered, BucketError
+from rivven.remote.store import RemoteStore
+
+VERIFY_SECONDS: Final = 20.0
+"""After this long an answer ends, and says where the next one goes on."""
+ADMISSION_SECONDS: Final = 3
+LISTED_MAX: Final = 1_000
+"""Most faults in a status, and most findings in one answer of `verify`."""
+_FOUND: Final = "verifying "
+
+KeyOf = Callable[[UUID, bytes], TopicKey | None]
+
+
+class VerifiedUpTo(NamedTuple):
+    """Where a verification goes on."""
+
+    topic_id: UUID
+    partition: int = 0
+    offset: int = 0
+
+
+class _HeldKeys(sealing.NoKeys):
+    """Checks a head if this node has its key. A node must not fetch the keys of topics that it lacks."""
+
+    def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
+        self._key_of = key_of
+        self._place = topic_id, partition
+        self._state = state
+        self.unchecked = False
+
+    async def verify(self, stored: bytes) -> bytes:
+        if (signer := sealing.signer_of(stored)) is None:
+            if self._state is not None and not self._state.plain:
+                raise Altered("the manifest of an encrypted topic has no signature")
+        elif (key := self._key_of(self._place[0], signer)) is not None:
+            return sealing.checked(stored, *self._place, key.tag)
+        elif self._state is None or signer.hex() not in self._state.holders:
+            raise Altered("the manifest is signed with a key that the topic does not have")
+        self.unchecked = signer is not None
+        return sealing.unchecked(stored)
+
+
+class RemoteInspection:
+    """`secret` gives what seals the backup, and is None without one."""
+
+    def __init__(
+        self,
+        store: RemoteStore,
+        metadata: MetadataService,
+        tiering: Tiering,
+        key_of: KeyOf,
+        secret: Callable[[], Awaitable[bytes]] | None,
+    ) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._tiering = tiering
+        self._key_of = key_of
+        self._secret = secret
+
+    async def status(self) -> dict[str, Any]:
+        """A bucket that does not answer is part of the answer."""
+        found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
+        try:
+            found |= await status_of(self._store.bucket, self._store.clock.now_ms)
+        except BucketError as error:
+            found["problem"] = error.message
+        if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
+            found |= {"complete_ms": None, "age_seconds": None}  # It says nothing about this node's records.
+        led = list(self._tiering.led.values())
+        faults = list(self._store.faults.open.items())[:LISTED_MAX]
+        return found | {
+            "partitions": len(led),
+            "remote_bytes": sum(each.remote.size_bytes for each in led),
+            "waiting_bytes": sum(each.part.waiting_bytes for each in led),
+            "faults": [
+                {"subject": subject, "reason": why, "message": text} for subject, (why, text) in faults
+            ],
+        }
+
+    async def _owns_backup(self, generation: int | None) -> bool:
+        """A node that has just started gets a moment to pass the fence."""
+        store = self._store
+        for _ in range(10 * ADMISSION_SECONDS):
+            if store.writable or store.faults.open:
+                break
+            await asyncio.sleep(0.1)
+        admitted = store.fence is None or store.fence.admitted
+        return admitted and store.owner is not None and store.owner.generation == generation
+
+    async def verify(
+        self, name: str | None, after: tuple[UUID, int, int] | None, *, quick: bool
+    ) -> dict[str, Any]:
+        """Check one topic or everything, from a place on. Raises RivvenError."""
+        bucket, clock, image = self._store.bucket, self._store.clock, self._metadata.image
+        if name is not None and name not in image.topics:
+            raise UnknownTopicOrPartition("there is no such topic")
+        until, contents = clock.monotonic() + VERIFY_SECONDS, await objects.read_contents(bucket)
+        check, unchecked = BucketCheck(bucket, contents), 0
+        check.heads.update(remote.folder for remote in self._tiering.logs() if remote.end)
+        faults = self._store.faults
+        if after is None and name is None:
+            for subject in [] if quick else [each for each in faults.open if each.startswith(_FOUND)]:
+                faults.clear(subject)  # What is still wrong is found again.
+            await check.top(lambda: self._metadata.image)
+            if self._secret is not None:
+                members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
+                await check.backup(image.of(Identifiers).generation, members, await self._secret())
+        place = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
+        topics = image.topics_by_id.values() if name is None else [image.topics[name]]
+        left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= place.topic_id))
+
+        def go_on() -> bool:
+            return clock.monotonic() < until and len(check.findings) < LISTED_MAX
+
+        while left:
+            place = max(place, VerifiedUpTo(left[0]))
+            topic = self._metadata.image.topics_by_id.get(left[0])
+            if topic is None or place.partition >= topic.partitions or topic.topic_id not in self._eras:
+                left.popleft()
+                continue
+            offset, was_unchecked = await self._partition(check, topic, place, quick, go_on)
+            unchecked += was_unchecked and not place.offset
+            place = (
+                place._replace(offset=offset) if offset else VerifiedUpTo(topic.topic_id, place.partition + 1)
+            )
+            if not go_on():
+                break
+        for finding in check.findings:
+            if finding.problem != "unknown":
+                faults.report(_FOUND + finding.key, f"{finding.problem}_object", finding.detail)
+        check.findings.sort(key=lambda finding: finding.problem == "unknown")  # Damage is never cut off.
+        counts = {"objects": check.objects, "bytes": check.bytes, "unlisted": check.unlisted}
+        return counts | {
+            "unauthenticated": unchecked,
+            "findings": [finding._asdict() for finding in check.findings[:LISTED_MAX]],
+            "next": place._asdict() if left else None,
+        }
+
+    @property
+    def _eras(self) -> dict[UUID, int]:
+        return self._metadata.image.of(RemoteFolders).eras
+
+    async def _partition(
+        self, check: BucketCheck, topic: Topic, place: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
+    ) -> tuple[int | None, bool]:
+        """The offset at which its check has ended early, and whether its head's signature is unchecked."""
+        state, era = self._metadata.image.remote_keys.get(topic.topic_id), self._eras[topic.topic_id]
+        keys = _HeldKeys(self._key_of, topic.topic_id, place.partition, state)
+        # A store of its own remembers no page or footer.
+        store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
+        archive, offset = Archive(store, topic.topic_id, place.partition, keys, era), None
+        known = len(check.findings)
+        if place == VerifiedUpTo(topic.topic_id):
+            await check.topic(topic, era)
+        if (sizes := await check.head(archive, topic.name)) is not None:
+            look = archive.footer if quick else archive.download
+            offset = await check.pieces(archive, topic.name, sizes, look, place.offset, go_on)
+        if self._eras.get(topic.topic_id) != era:  # Its objects are being deleted.
+            del check.findings[known:]
+        return offset, keys.unchecked

@@ -1,0 +1,213 @@
+"""Makes the local log of a partition from its part of the bucket, in a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from rivven.cluster.tiering.replica_bootstrap import prepared
+from rivven.groups import stored_records
+from rivven.groups.events import OffsetStored, ShareStored
+from rivven.groups.share.delivery import Window
+from rivven.log.directory import LogDirectory
+from rivven.log.encryption.sealing import open_frame, parse_frame
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.partition_log import PartitionLog
+from rivven.log.remote_start import RemoteStart
+from rivven.log.retention import delete_records_before
+from rivven.machine.state_machine import JournalRecord
+from rivven.records.batch import (
+    BatchHeader,
+    build_batch,
+    iterate_batches,
+    parse_header,
+    patch_offset_and_epoch,
+    read_records,
+    seal_batch,
+)
+from rivven.records.control import Marker, build_marker
+from rivven.records.record import Record
+from rivven.remote.archive import Archive
+from rivven.remote.manifest import Piece
+from rivven.remote.piece import ENDED
+from rivven.shards.journal import read_headers
+from rivven.shards.pools import charged
+
+Ends = Callable[[str | UUID, int], int | None]
+"""The end of a partition after the restore, by its topic's name or id. None if there is no such partition."""
+
+
+class GroupOffsets:
+    """Finds the positions of groups that would skip records: those beyond the restored end, and those in
+    another topic of the same name. An offset of an older version has no topic id, and goes by the name."""
+
+    def __init__(self, ends: Ends) -> None:
+        self._ends = ends
+        self.capped: dict[bytes, Record] = {}
+        """By key, the record that puts a position right."""
+
+    def see(self, record: Record) -> None:
+        assert record.key is not None
+        self.capped.pop(record.key, None)
+        stored = charged(JournalRecord(record.key, record.value), *read_headers(record))
+        match event := stored_records.decode(stored):
+            case OffsetStored(_, topic, partition, committed):
+                if (end := self._ends(committed.topic_id or topic, partition)) is None:
+                    self.capped[record.key] = record._replace(value=None)
+                elif committed.offset > end:
+                    self._cap(
+                        record, replace(event, committed=committed._replace(offset=end, leader_epoch=-1))
+                    )
+            case ShareStored(_, (topic_id, int(partition)), Window() as window):
+                if window.end > (end := self._ends(topic_id, partition) or 0):
+                    runs = tuple(
+                        run._replace(end=min(run.end, end)) for run in window.runs if run.first < end
+                    )
+                    self._cap(record, replace(event, value=Window(end, -1, runs)))
+
+    def _cap(self, record: Record, event: OffsetStored | ShareStored) -> None:
+        self.capped[record.key or b""] = record._replace(value=stored_records.encode(event).value)
+
+
+class SplitTransactions:
+    """Everything in the bucket is decided, but a marker may have come after the last upload.
+
+    Without it a transaction would stay open for ever in a log that has its batches, such as a later mirror.
+    """
+
+    def __init__(self, archive: Archive) -> None:
+        self._archive = archive
+        self._end = 0
+        self._epochs: dict[int, int] = {}
+        self._aborted: set[int] = set()
+
+    async def see(self, piece: Piece) -> None:
+        """Read the footer of the next piece. Raises BucketError."""
+        footer, self._end = await self._archive.footer(piece), piece.end_offset
+        self._epochs = {
+            key: each for key, each in (self._epochs | footer.transactions).items() if each != ENDED
+        }
+        self._aborted = {each.producer_id for each in footer.aborted if each.marker_offset >= self._end}
+
+    async def markers(self) -> list[bytearray]:
+        """The old cluster may have added pieces before it was fenced."""
+        async for piece in self._archive.pieces(max(self._end, self._archive.start)):
+            await self.see(piece)
+        now_ms = self._archive.store.clock.now_ms()
+        return [
+            build_marker(producer_id, epoch, Marker(producer_id not in self._aborted, 0), now_ms)
+            for producer_id, epoch in self._epochs.items()
+        ]
+
+
+async def _append_new(log: PartitionLog, batches: Iterable[bytearray], epoch: int, now_ms: int) -> None:
+    for batch in batches:
+        patch_offset_and_epoch(batch, log.log_end_offset, epoch)
+        await log.writer.append_replica(memoryview(batch), log.log_end_offset, now_ms)
+    await log.writer.flush()
+
+
+async def begin_after(
+    directory: LogDirectory,
+    log: PartitionLog,
+    archive: Archive,
+    era: int,
+    epoch: int,
+    markers: list[bytearray],
+) -> None:
+    """Begin an empty log at the remote end. Its readers get all earlier records from the bucket."""
+    prepare = prepared(RemoteStart(archive.start, era), archive.end, None)
+    epochs = LeaderEpochs([*archive.head.epochs, (epoch, archive.end)])
+    log = await directory.renew(log, archive.end, epochs, prepare if archive.start < archive.end else None)
+    await _append_new(log, markers, epoch, archive.store.clock.now_ms())
+
+
+class Download:
+    """Copies a partition from the offset `start` on into a local log. Its calls raise RivvenError."""
+
+    def __init__(
+        self,
+        directory: LogDirectory,
+        log: PartitionLog,
+        archive: Archive,
+        start: int,
+        offsets: GroupOffsets | None,
+    ) -> None:
+        self._directory = directory
+        self._log = log
+        self._archive = archive
+        self._start = start
+        self._offsets = offsets
+        self._now_ms = archive.store.clock.now_ms
+        self._begun = False
+
+    async def run(self, epoch: int, markers: list[bytearray]) -> None:
+        """`epoch` is the leader epoch in which the log goes on."""
+        archive = self._archive
+        async for piece in archive.pieces(self._start):
+            async with archive.store.uploading:  # It bounds the pieces in memory.
+                await self._copy(piece)
+        if not self._begun:
+            await self._begin(self._start)
+        await self._finish(epoch, markers)
+
+    async def _copy(self, piece: Piece) -> None:
+        start = self._start
+        data, footer = await self._archive.download(piece)
+        for batch in self._batches(piece, data):
+            header = parse_header(batch)
+            if not self._begun and header.last_offset >= start:
+                await self._begin(min(header.base_offset, start))
+            if self._begun and header.last_offset >= self._log.log_end_offset:
+                around = (
+                    footer.aborted_between(header.base_offset, header.last_offset + 1)
+                    if header.is_transactional
+                    else ()
+                )
+                self._see(
+                    batch, header, aborted=any(each.producer_id == header.producer_id for each in around)
+                )
+                await self._append(batch)
+        await self._log.writer.flush()
+
+    def _batches(self, piece: Piece, data: memoryview) -> Iterator[bytearray]:
+        if (sealed := piece.sealed) is None:
+            for position, header in iterate_batches(data):
+                yield bytearray(data[position : position + header.size_bytes])
+            return
+        sealer, at = self._archive.keys.sealer(sealed), 0
+        while at < len(data):
+            size = parse_frame(data, at)[1]
+            yield bytearray().join(open_frame(sealer, sealed, piece.position + at, data[at : at + size]))
+            at += size
+
+    async def _begin(self, offset: int) -> None:
+        epochs = self._archive.head.epochs
+        known = [entry for entry in epochs if entry[1] <= offset] or [
+            (epoch, offset) for epoch, _ in epochs[:1]
+        ]
+        self._log, self._begun = await self._directory.renew(self._log, offset, LeaderEpochs(known)), True
+
+    def _see(self, batch: bytearray, header: BatchHeader, *, aborted: bool) -> None:
+        if self._offsets is not None and header.record_count and not (aborted or header.is_control):
+            for record in read_records(batch, 0, header):
+                self._offsets.see(record)
+
+    async def _append(self, batch: bytearray) -> None:
+        end, epochs = self._log.log_end_offset, self._archive.head.epochs
+        await self._log.writer.append_replica(memoryview(batch), end, self._now_ms(), epochs)
+
+    async def _finish(self, epoch: int, markers: list[bytearray]) -> None:
+        log, now_ms = self._log, self._now_ms()
+        if log.log_end_offset < self._archive.end:  # Compaction has removed the last batches.
+            model = parse_header(build_batch([Record(self._archive.end - 1, now_ms, None, None)]))
+            await self._append(seal_batch(model._replace(record_count=0), b""))
+        capped = self._offsets.capped.values() if self._offsets else ()
+        offsets = [build_batch([record._replace(offset=0, timestamp=now_ms)]) for record in capped]
+        await _append_new(log, [*markers, *offsets], epoch, now_ms)
+        log.begin_epoch(epoch, log.log_end_offset)
+        await log.writer.flush()
+        log.high_watermark = lambda: log.log_end_offset  # All that the bucket had is committed.
+        await delete_records_before(log, self._start)

@@ -1,0 +1,118 @@
+"""Turns the metadata of a backup into that of the cluster which is founded from it. Pure.
+
+One node founds it and has every partition. The others count as replaced, and each partition is being moved
+back to its old replicas. So the founder serves at once, and the nodes that join make replication whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.audit_heads import AuditHeadKept
+from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.holders import TopicHolders
+from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, MemberKeys, OrderPart
+from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, member_of
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.placement import RECOVERY_LEAP
+from rivven.cluster.metadata.regions import Location
+from rivven.cluster.metadata.remote_folders import FolderGivenUp
+from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.tenants.deletions import ShardsCleared
+from rivven.cluster.metadata.topic_settings import ALWAYS
+from rivven.cluster.metadata.topics import Placed, TopicDeleted
+
+PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
+"""The old cluster may have given out ids that its last snapshot does not know."""
+
+_OF_A_CLUSTER = ClusterChanged | NodeChanged | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
+
+
+def restored_events(
+    image: MetadataImage,
+    generation: int,
+    founder: int | None,
+    location: Location,
+    left_out: Collection[UUID],
+    epoch_of: Callable[[UUID, int], int],
+) -> Iterator[Any]:
+    """`founder` is None for a single node. The image is changed: it loses the topics that are left out."""
+    for topic_id in left_out:
+        _leave_out(image, topic_id)
+    yield ClusterInitialised(image.cluster_id, generation)
+    yield ProducerIdsReserved(image.of(Identifiers).next_producer_id + PRODUCER_IDS_LEAP)
+    for event in image.events():
+        if isinstance(event, ClusterInitialised | ProducerIdsReserved | AuditHeadKept | Location):
+            continue  # The audit trail begins anew, and would look truncated beside an old head.
+        if isinstance(event, ShardsCleared):
+            continue  # The restored groups may be older than their clearing.
+        if isinstance(event, RemoteKeyState):
+            yield replace(event, holders=dict.fromkeys(event.holders, ()))  # The founder reports its own.
+        elif not isinstance(event, _OF_A_CLUSTER):
+            yield event
+        elif founder is not None:
+            yield from _in_the_new_cluster(event, image, founder, location, epoch_of)
+
+
+def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
+    """Delete a topic with all that refers to it. Its folder is not given up, so its objects stay."""
+    machine = MetadataMachine(image.broker)
+    machine.image, internal = image, image.topics_by_id[topic_id].internal
+    deletion = DeleteTopic(topic_id, despite=ALWAYS)
+    for event in [TopicDeleted(topic_id)] if internal else machine.decide(deletion, 0, 0).events:
+        if not isinstance(event, FolderGivenUp):
+            image.apply(event)
+
+
+def _in_the_new_cluster(
+    event: Any, image: MetadataImage, founder: int, location: Location, epoch_of: Callable[[UUID, int], int]
+) -> Iterator[Any]:
+    nodes = image.nodes
+    counter = nodes.counter + RECOVERY_LEAP
+    match event:
+        case ClusterChanged(level):
+            yield ClusterChanged(level, counter)
+        case NodeChanged(node):
+            if node.beside is None:  # A machine starts its further processes anew.
+                lost = replace(node, member=0, fingerprint="", address="", epoch=0, alive=False)
+                yield NodeChanged(
+                    replace(
+                        lost,
+                        draining=False,
+                        throttle=0,
+                        defaults={ENCRYPTED: "true", **location.as_defaults()},
+                    )
+                )
+        case Placed(topic_id, rows):
+            moves = []
+            for index, row in rows:
+                target = tuple(dict.fromkeys(nodes.known(node).machine for node in row.target))
+                moves.append((index, _moving_back(target, founder, epoch_of(topic_id, index), row)))
+            yield Placed(topic_id, tuple(moves))
+        case MemberKeys():
+            yield replace(event, keks=())
+        case KeyOrder(operation="shred") if image.of(KeyOrders).awaited(event, nodes):
+            # The founder may go on with the KEKs of an old node, so it has to destroy them.
+            yield replace(event, members=(*event.members, member_of(founder, counter + 1)))
+        case _:
+            yield event
+
+
+def _moving_back(target: tuple[int, ...], founder: int, epoch: int, old: PartitionRow) -> PartitionRow:
+    removing = () if founder in target else (founder,)
+    return PartitionRow(
+        target + removing,
+        (founder,),
+        NO_LEADER,
+        epoch,
+        old.partition_epoch + RECOVERY_LEAP,
+        adding=without(target, (founder,)),
+        removing=removing,
+    )

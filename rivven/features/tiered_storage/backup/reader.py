@@ -1,0 +1,187 @@
+"""Opens a backup with the KEKs of the old nodes: their key stores, the metadata, and the remote keys."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64decode
+from collections.abc import Sequence
+from typing import NamedTuple
+from uuid import UUID
+
+from msgspec import json, msgpack
+
+from rivven.cluster.metadata import records
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.shared_secrets import SharedSecrets, secret_digest
+from rivven.errors import StorageFailed
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.objects import Contents, SnapshotLabel, StoreLabel
+from rivven.keys import erasure
+from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.key_file import VERSION, PrivateOsFiles
+from rivven.keys.key_store import SECRET_MAGIC, STATE_MAGIC, STATE_NAME, StoredTopic
+from rivven.keys.secrets import BACKUP_SEALING, PLAIN_FILES, open_secret
+from rivven.keys.store_copy import remote_keys_in, topics_in
+from rivven.keys.topic_ring import TopicKey
+from rivven.log.encryption.sealing import DataKey, KeyUnavailable, Sealer, SegmentHeader
+from rivven.machine.journal_frames import records_of
+from rivven.remote import sealing
+from rivven.remote.bucket import Altered, Bucket, Missing
+from rivven_keys import framed_file
+from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch, KeyProvider, KeyRefused, WrappedKey
+
+
+class KeksMissing(StorageFailed):
+    """No provider has the KEKs that the message names."""
+
+
+class OpenedStore(NamedTuple):
+    """The key store of an old node."""
+
+    label: StoreLabel
+    files: dict[str, bytes]
+    topics: dict[UUID, StoredTopic]
+    secrets: dict[str, bytes]
+
+
+class OpenedBackup:
+    """`open` comes first. Its calls raise BucketError, KeksMissing and ProviderUnavailable."""
+
+    def __init__(self, bucket: Bucket, contents: Contents, providers: Sequence[KeyProvider]) -> None:
+        self._bucket = bucket
+        self._providers = providers
+        self.contents = contents
+        self.stores: list[OpenedStore] = []
+        """Those that the providers open, the newest first."""
+        self.image = MetadataImage()
+        self._refusals: dict[str, str] = {}
+        """Why a KEK could not be used."""
+
+    async def open(self, snapshot: SnapshotLabel) -> None:
+        if not self.contents.stores:
+            raise Missing(f"{objects.FOLDER} has no key store")
+        for key in self.contents.stores:
+            stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
+            if opened := await asyncio.to_thread(self._open_store, key, stored, snapshot.cluster_id):
+                self.stores.append(opened)
+        self.stores.sort(key=lambda store: (store.label.generation, store.label.taken_ms), reverse=True)
+        if not self.stores:
+            raise KeksMissing(f"the metadata needs {self._named(list(self.contents.stores.values()))}")
+        key = objects.snapshot_key(snapshot.generation)
+        stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
+        try:
+            for record in records_of(objects.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])):
+                self.image.apply(records.decode(record))
+        except ValueError as error:
+            raise StorageFailed(f"{key} is from a later version: {error}") from None
+
+    def _open_store(self, key: str, stored: bytes, cluster_id: str) -> OpenedStore | None:
+        label = objects.label_in(key, stored, StoreLabel)
+        try:
+            file = json.decode(label.bootstrap)
+            wrapped = WrappedKey(str(file["provider"]), str(file["kek"]), b64decode(file["wrapped"]))
+        except (ValueError, KeyError, TypeError):
+            raise Altered(f"{key} is not what was written") from None
+        for provider in self._providers:
+            try:
+                secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))
+            except (KeyGone, KeyRefused, KeyMismatch) as error:
+                self._refusals[wrapped.key_id] = str(error)
+                continue
+            self._refusals.pop(wrapped.key_id, None)
+            metadata_key = MetadataKey(PrivateOsFiles(), "", cluster_id, wrapped, secret)
+            content = objects.unseal(key, stored[: -objects.TAG_BYTES], metadata_key.backup_key())
+            shared, files = msgpack.decode(content, type=tuple[bytes, dict[str, bytes]])
+            objects.check_tag(key, stored, shared)
+            opened = {
+                name: open_secret(metadata_key.secrets_key(), name, _payload(path, files[path]))
+                for path in files
+                if (name := path.removeprefix("secrets/")) in PLAIN_FILES
+            }
+            return OpenedStore(label, files, topics_in(files), opened | {BACKUP_SEALING: shared})
+        return None
+
+    def _named(self, labels: Sequence[StoreLabel]) -> str:
+        """The KEKs that would open one of these stores, and why they do not."""
+        lacking = [(label.node, [kek for kek in label.keks if kek in self._refusals]) for label in labels]
+        choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
+        if not choices:
+            return "a key store that is not in the bucket"
+        reason = next(self._refusals[kek] for _, keks in lacking for kek in keks)
+        return f"the KEK {' or '.join(choices)} ({reason})"
+
+    def keys_of(self, topic_id: UUID) -> list[TopicKey]:
+        """The remote keys of a topic, as far as the providers open them. It blocks."""
+        found: dict[bytes, TopicKey] = {}
+        for stored in filter(None, (store.topics.get(topic_id) for store in self.stores)):
+            for provider in self._providers if set(stored.remote_ids) - found.keys() else ():
+                try:
+                    found |= {
+                        key.key_id: key for key in remote_keys_in(stored, provider, self.image.cluster_id)
+                    }
+                    break
+                except (KeyGone, KeyRefused, KeyMismatch) as error:
+                    self._refusals[stored.wrapped.key_id] = str(error)
+        return list(found.values())
+
+    def secret(self, name: str) -> bytes | None:
+        """The copy of a secret that the metadata agrees with, or else the newest."""
+        copies = [store.secrets[name] for store in self.stores if name in store.secrets]
+        agreed = self.image.of(SharedSecrets).by_name.get(name)
+        matching = (copy for copy in copies if agreed and agreed.digest == secret_digest(copy))
+        return next(matching, copies[0] if copies else None)
+
+    def shredded(self) -> set[UUID]:
+        """The topics that a node had begun to shred, which the snapshot may not know yet."""
+        states = (
+            json.decode(_payload(STATE_NAME, store.files[STATE_NAME], STATE_MAGIC)) for store in self.stores
+        )
+        begun = (erasure.decode(state["operation"]).topic_id for state in states if state["operation"])
+        return self.image.topics_by_id.keys() & begun
+
+    def lack(self, key_id: bytes) -> KeksMissing:
+        holders = [label for label in self.contents.stores.values() if key_id.hex() in label.remote_keys]
+        return KeksMissing(f"needs {self._named(holders)}")
+
+
+class RestoredKeys:
+    """Implements `remote.sealing.PieceKeys` with the remote keys of old nodes. It raises KeksMissing."""
+
+    def __init__(
+        self, backup: OpenedBackup, topic_id: UUID, partition: int, keys: Sequence[TopicKey], *, plain: bool
+    ) -> None:
+        self._backup = backup
+        self._place = topic_id, partition
+        self._keys = {key.key_id: key for key in keys}
+        self._plain = plain
+        self._signer: bytes | None = None
+        self.found_plain = False
+
+    def key(self, key_id: bytes) -> TopicKey:
+        if key_id not in self._keys:
+            raise self._backup.lack(key_id)
+        return self._keys[key_id]
+
+    async def admit(self, header: SegmentHeader | None) -> bytes:
+        raise KeyUnavailable("a restore uploads no pieces")
+
+    async def sign(self, content: bytes) -> bytes:
+        if self._signer is None:
+            return content
+        return sealing.signed(content, *self._place, self._signer, self.key(self._signer).tag)
+
+    async def verify(self, stored: bytes) -> bytes:
+        self._signer = sealing.signer_of(stored)
+        if self._signer is not None:
+            return sealing.checked(stored, *self._place, self.key(self._signer).tag)
+        if not self._plain:
+            raise Altered("the manifest of an encrypted topic has no signature")
+        self.found_plain = True
+        return stored
+
+    def sealer(self, header: SegmentHeader) -> Sealer:
+        return DataKey(bytes(self.key(header.topic_key_id).unwrap(header)), header.algorithm)
+
+
+def _payload(path: str, content: bytes, magic: bytes = SECRET_MAGIC) -> bytes:
+    return framed_file.decode(path, content, magic, VERSION)[1]

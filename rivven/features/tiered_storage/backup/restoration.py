@@ -1,0 +1,168 @@
+"""The part of a restore that works on the bucket: it checks the backup, and fences the old cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from typing import Final
+from uuid import UUID
+
+from msgspec import json
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.placement import RECOVERY_LEAP
+from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
+from rivven.cluster.metadata.topic_settings import running_config
+from rivven.cluster.metadata.topics import Topic
+from rivven.config.topic_settings import TopicConfig
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.former_folders import former_eras, listed_end
+from rivven.features.tiered_storage.backup.logs import SplitTransactions
+from rivven.features.tiered_storage.backup.objects import Contents
+from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
+from rivven.features.tiered_storage.backup.survey import BucketCheck, for_each
+from rivven.groups.renaming import owner_of
+from rivven.keys.topic_ring import TopicKey
+from rivven.remote.archive import Archive
+from rivven.remote.bucket import Bucket, Conflict
+from rivven.remote.manifest import Piece, topic_folder
+from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
+
+GRACE_MS: Final = 5_000
+"""A restore watches the heartbeats for two of their periods, and this much longer."""
+LONG_SILENT_MS: Final = 3_600_000
+"""No difference between two clocks explains a heartbeat of this age."""
+
+
+async def writing_nodes(bucket: Bucket, contents: Contents, now_ms: int) -> list[int]:
+    """The nodes that still write. Only a heartbeat that changes tells, because clocks may differ."""
+    recent = {
+        key: beat
+        for key, beat in contents.heartbeats.items()
+        if not beat.stopped and now_ms - beat.taken_ms < LONG_SILENT_MS
+    }
+    watch_ms = max((2 * beat.period_ms + GRACE_MS for beat in recent.values()), default=0)
+    for _ in range(0, watch_ms, 500):
+        await asyncio.sleep(0.5)
+        later = (await objects.read_contents(bucket, recent)).heartbeats
+        if nodes := sorted({beat.node for key, beat in later.items() if beat != recent[key]}):
+            return nodes
+    return []
+
+
+class Restoration:
+    """The partitions of an opened backup. Its calls raise RivvenError."""
+
+    def __init__(
+        self,
+        store: RemoteStore,
+        backup: OpenedBackup,
+        defaults: Mapping[str, str],
+        left_out: Collection[UUID],
+    ) -> None:
+        self._store = store
+        self.backup = backup
+        self._defaults = defaults
+        self.image = backup.image
+        self.topics = [topic for topic in self.image.topics_by_id.values() if topic.topic_id not in left_out]
+        self.left_out = left_out
+        self.check = BucketCheck(store.bucket, backup.contents)
+        self.keys: dict[UUID, list[TopicKey]] = {}
+        self._archives: dict[tuple[UUID, int], list[Archive]] = {}
+        """The heads of each partition: that of its folder, and those of former folders that end later."""
+        self._split: dict[Archive, SplitTransactions] = {}
+        self.locked: dict[str, str] = {}
+        """By topic: the KEKs that it lacks."""
+
+    def config_of(self, topic: Topic) -> TopicConfig:
+        return running_config(topic.configs, self._defaults)
+
+    def era(self, topic: Topic) -> int:
+        return self.image.of(RemoteFolders).era(topic.topic_id)
+
+    def archive_of(self, topic_id: UUID, index: int) -> Archive | None:
+        """The head with the latest records, if the partition has one. The choice is final after the fence."""
+        return max(self._archives.get((topic_id, index), ()), key=lambda archive: archive.end, default=None)
+
+    def start_of(self, topic_id: UUID, index: int) -> int:
+        """Where a partition with a head starts. A former folder also has the records that were given up."""
+        return max(archive.start for archive in self._archives[topic_id, index])
+
+    def is_former(self, topic: Topic, archive: Archive) -> bool:
+        """Whether the head lies in a folder that the restored cluster is going to delete."""
+        return not archive.folder.startswith(topic_folder(topic.topic_id, self.era(topic)))
+
+    async def survey(self) -> None:
+        """Read every manifest and footer, and try every data key. Transactions do not outlive a restore."""
+        topics = [topic for topic in self.topics if topic.name != TRANSACTION_TOPIC]
+
+        async def open_keys(topic: Topic) -> None:
+            self.keys[topic.topic_id] = await asyncio.to_thread(self.backup.keys_of, topic.topic_id)
+
+        await for_each(topics, open_keys)
+        await for_each(
+            ((topic, index) for topic in topics for index in range(topic.partitions)), self._survey
+        )
+        await self.check.top(lambda: self.image)
+
+    async def _survey(self, partition: tuple[Topic, int]) -> None:
+        topic, index = partition
+        await self._survey_folder(topic, index, self.era(topic))
+        for era in former_eras(self.image, topic.topic_id):
+            if await listed_end(self._store, topic.topic_id, era, index) > (
+                self.end_of(topic.topic_id, index) or 0
+            ):
+                await self._survey_folder(topic, index, era)
+
+    async def _survey_folder(self, topic: Topic, index: int, era: int) -> None:
+        state = self.image.remote_keys.get(topic.topic_id) or RemoteKeyState(topic.topic_id)
+        plain = state.plain or not self.config_of(topic).encryption_enabled
+        keys = RestoredKeys(self.backup, topic.topic_id, index, self.keys[topic.topic_id], plain=plain)
+        archive = Archive(self._store, topic.topic_id, index, keys, era)
+        split = self._split[archive] = SplitTransactions(archive)
+
+        async def check(piece: Piece) -> None:
+            if (sealed := piece.sealed) is not None:
+                keys.sealer(sealed)
+            await split.see(piece)
+
+        try:
+            if (sizes := await self.check.head(archive, topic.name)) is not None:
+                await self.check.pieces(archive, topic.name, sizes, check)
+                self._archives.setdefault((topic.topic_id, index), []).append(archive)
+        except KeksMissing as error:
+            self.locked[topic.name] = error.message
+        if keys.found_plain and not state.plain:  # The snapshot is older than the first upload.
+            self.image.apply(replace(state, plain=True, was_plain=True))
+
+    async def fence(self, owner: OwnerMark, etag: str | None) -> None:
+        """Afterwards no earlier generation can change a manifest, so the ends are final."""
+        try:
+            await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
+        except Conflict:
+            raise Conflict("another restore has taken the prefix meanwhile") from None
+        archives = (archive for found in self._archives.values() for archive in found)
+        await for_each(archives, lambda archive: archive.raise_generation(owner.generation))
+
+    async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
+        """What a partition with a head lacks after the fence. A mirror gets its markers from its source."""
+        return [] if topic_id in self.image.mirrors else await self._split[archive].markers()
+
+    def epoch_of(self, topic_id: UUID, index: int) -> int:
+        """A leader epoch above every one that a client of the old cluster may remember."""
+        rows, archive = self.image.topics_by_id[topic_id].rows, self.archive_of(topic_id, index)
+        uploaded = archive.epoch_for(archive.end) if archive else 0
+        return max(uploaded, rows[index].leader_epoch if rows else 0, 0) + RECOVERY_LEAP
+
+    def end_of(self, topic: str | UUID, index: int) -> int | None:
+        """Implements `logs.Ends`."""
+        if isinstance(topic, str):
+            found = owner_of(self.image, topic, None)
+        else:
+            found = self.image.topics_by_id.get(topic)
+        if found is None or found.topic_id in self.left_out or index >= found.partitions:
+            return None
+        archive = self.archive_of(found.topic_id, index)
+        return 0 if archive is None else archive.end

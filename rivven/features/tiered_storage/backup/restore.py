@@ -1,0 +1,216 @@
+"""`rivven cluster restore`: fills a data directory from the bucket. Its first start founds the cluster.
+
+check the directory -> open the backup -> check every manifest -> (a dry run ends here)
+  -> mark the directory -> fence the old cluster -> keys -> metadata -> logs -> take the mark away
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from rivven.app.encryption import refusal
+from rivven.app.metadata import location_of
+from rivven.app.password_reset import with_audit_file
+from rivven.audit.events import Fact, timestamp
+from rivven.clock import SystemClock
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.regions import misplaced
+from rivven.config.models import Config
+from rivven.config.processes import PROCESSES_NAME
+from rivven.core.extensions import UnknownExtension
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.errors import RivvenError
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
+from rivven.features.tiered_storage.backup.restoration import Restoration, writing_nodes
+from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
+from rivven.features.tiered_storage.backup.survey import Unreported, status_of
+from rivven.keys.keyring_file import KEYRING_NAME
+from rivven.keys.loader import load_provider
+from rivven.remote.s3 import S3Bucket
+from rivven.remote.store import OwnerMark, RemoteStore, read_owner
+from rivven_keys.keyring_file import keyring_at
+from rivven_keys.provider import BuiltInProvider, KeyProvider, KeyProviderError
+
+NAMED_MAX = 10
+"""A refusal names at most this many objects or topics."""
+
+
+class RestoreOptions(NamedTuple):
+    dry_run: bool = False
+    force: bool = False
+    keyrings: Sequence[Path] = ()
+    without: Collection[str] = ()
+
+
+def offline_status(config: Config) -> dict[str, Any]:
+    """What the bucket says of itself, without a running node. Raises StartFailed."""
+
+    async def status() -> dict[str, Any]:
+        bucket = _bucket(config)
+        try:
+            return await status_of(bucket, SystemClock().now_ms)
+        finally:
+            await bucket.close()
+
+    try:
+        return asyncio.run(status())
+    except RivvenError as error:
+        raise StartFailed(
+            f"the bucket cannot be read: {error}", "check storage.remote", ExitCode.STORAGE
+        ) from None
+
+
+def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
+    """Returns what was restored, or would be. Raises StartFailed."""
+    try:
+        return asyncio.run(_restore(with_audit_file(config), options))
+    except UnknownExtension as error:
+        raise StartFailed(
+            f"storage.encryption.key_source: {error}", "install the extra", ExitCode.CONFIG
+        ) from None
+    except KeksMissing as error:
+        raise _keks_missing(error.message, "") from None
+    except KeyProviderError as error:
+        raise refusal(config.storage.encryption, error) from None
+    except (RivvenError, OSError) as error:
+        hint = "mend that and run the command again"
+        raise StartFailed(f"the cluster was not restored: {error}", hint, ExitCode.STORAGE) from None
+
+
+def _bucket(config: Config) -> S3Bucket:
+    if config.storage.remote is None:
+        raise StartFailed("the configuration has no storage.remote", "name the bucket there", ExitCode.CONFIG)
+    return S3Bucket(config.storage.remote)
+
+
+async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
+    async with AsyncExitStack() as stack:
+        bucket = _bucket(config)
+        stack.push_async_callback(bucket.close)
+        _check_node(config)
+        store = RemoteStore(bucket, Unreported(), SystemClock())
+        owner, etag = await read_owner(bucket)
+        contents = await objects.read_contents(bucket)
+        for why in contents.altered.values():
+            raise StartFailed(f"the backup is damaged: {why}", "put the object back", ExitCode.STORAGE)
+        if (snapshot := contents.snapshot) is None:
+            hint = "check storage.remote.prefix; the old cluster needed storage.remote.backup"
+            raise StartFailed(
+                "there is no backup under this prefix: it has no metadata", hint, ExitCode.STORAGE
+            )
+        await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
+        if not options.force:
+            await _check_unwritten(store, contents, snapshot.generation)
+        backup = OpenedBackup(bucket, contents, _providers(config, options.keyrings, stack))
+        await backup.open(snapshot)
+        restoration = await _checked(config, store, backup, options.without)
+        generation = max(owner.generation if owner else 0, snapshot.generation) + 1
+        facts = _facts(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
+        if not options.dry_run:
+            complete_ms = contents.complete_ms
+            details: dict[str, Fact] = {
+                "generation": generation,
+                "complete_until": timestamp(complete_ms) if complete_ms else None,
+                "forced": options.force,
+                "without": sorted(options.without),
+            }
+            await fill_directory(
+                config, restoration, OwnerMark(snapshot.cluster_id, generation), etag, details
+            )
+        return facts | {"restored": not options.dry_run}
+
+
+async def _check_unwritten(store: RemoteStore, contents: objects.Contents, generation: int) -> None:
+    for beat in contents.heartbeats.values():
+        if beat.turned_off and beat.generation == generation:
+            reason = (
+                f"node {beat.node} has run with storage.remote.backup off since {timestamp(beat.taken_ms)},"
+                " so the backup is no newer, and the prefix may still be written"
+            )
+            raise StartFailed(
+                reason, "make sure that the old cluster is gone, and use --force", ExitCode.CLUSTER
+            )
+    if nodes := await writing_nodes(store.bucket, contents, store.clock.now_ms()):
+        reason = f"the prefix is still being written, by node {', '.join(map(str, nodes))}"
+        raise StartFailed(reason, "stop the old cluster; --force fences it instead", ExitCode.CLUSTER)
+
+
+def _check_node(config: Config) -> None:
+    assert config.storage.remote is not None
+    if not config.storage.remote.backup:
+        raise StartFailed("a restored cluster needs storage.remote.backup", "set it to true", ExitCode.CONFIG)
+    cluster = config.cluster
+    if cluster and cluster.join and cluster.join[0] != (cluster.listener.advertised or cluster.listener.bind):
+        hint = "restore the first node of that list, or remove cluster.join here"
+        raise StartFailed("by its cluster.join, this node would not found a cluster", hint, ExitCode.CONFIG)
+    check_empty(config)
+
+
+def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) -> list[KeyProvider]:
+    """The node's own provider, the keyrings of its machine's further processes, and those that were named."""
+    settings = config.storage.encryption
+    own = settings.file.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
+    paths = [*sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}")), *keyrings]
+    providers: list[BuiltInProvider] = [
+        load_provider(settings, config.data_dir),
+        *(keyring_at(path, settings.file.passphrase) for path in paths),
+    ]
+    for provider in providers:
+        stack.callback(provider.close)
+    return list(providers)
+
+
+def _keks_missing(reason: str, otherwise: str) -> StartFailed:
+    hint = f"name the old nodes' keyrings with --keyring, or grant this node their keys{otherwise}"
+    return StartFailed(f"KEKs are missing: {reason}", hint, ExitCode.KEYS)
+
+
+def _some(lines: Sequence[str]) -> str:
+    more = [f"and {len(lines) - NAMED_MAX} more"] if len(lines) > NAMED_MAX else []
+    return "; ".join([*lines[:NAMED_MAX], *more])
+
+
+async def _checked(
+    config: Config, store: RemoteStore, backup: OpenedBackup, without: Collection[str]
+) -> Restoration:
+    image = backup.image
+    for whose, permitted in image.region_limits():
+        if why := misplaced(location_of(config), config.node.id, permitted, whose):
+            raise StartFailed(
+                why, "restore in a permitted region, and name it in cluster.region", ExitCode.CONFIG
+            )
+    ids = {topic.name: topic.topic_id for topic in image.topics_by_id.values()}
+    if unknown := sorted(set(without) - ids.keys()):
+        raise StartFailed(f"the backup has no topic {unknown[0]}", "check --without", ExitCode.CONFIG)
+    left_out = backup.shredded() | {ids[name] for name in without}
+    defaults = BrokerValues(config.node.id, config.broker).topic_defaults(image.broker_configs)
+    restoration = Restoration(store, backup, defaults, left_out)
+    await restoration.survey()
+    otherwise = "; --without TOPIC leaves a topic out"
+    if locked := [f"topic {name} {why}" for name, why in sorted(restoration.locked.items())]:
+        raise _keks_missing(_some(locked), otherwise)
+    damage = [each for each in restoration.check.findings if each.problem != "unknown"]
+    if lines := [f"{each.key} of topic {each.topic} is {each.problem}" for each in sorted(damage)]:
+        raise StartFailed(
+            f"the backup is damaged: {_some(lines)}", f"put the objects back{otherwise}", ExitCode.STORAGE
+        )
+    return restoration
+
+
+def _facts(config: Config, restoration: Restoration, backup: OpenedBackup, generation: int) -> dict[str, Any]:
+    image, restored = backup.image, {topic.name for topic in restoration.topics}
+    others = [node.node_id for node in image.nodes.by_id.values() if node.beside is None and config.cluster]
+    return {
+        "cluster_id": image.cluster_id,
+        "generation": generation,
+        "complete_ms": backup.contents.complete_ms or None,
+        "topics": len(restored & image.topics.keys()),
+        "left_out": sorted(image.topics.keys() - restored),
+        "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
+        "other_nodes": [node for node in others if node != config.node.id],
+    }

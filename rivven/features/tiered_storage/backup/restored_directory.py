@@ -1,0 +1,214 @@
+"""The part of a restore that writes: the key store, the metadata and the logs of the founding node."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from rivven.app.auditing import Auditing
+from rivven.app.encryption import Encryption
+from rivven.app.metadata import location_of, offline_storage
+from rivven.app.password_reset import system_user
+from rivven.app.storage import RESTORING_NAME, Storage
+from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
+from rivven.clock import SystemClock
+from rivven.cluster.metadata import records
+from rivven.cluster.metadata.remote_keys import FormerKeks, RemoteKeys
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRAIL_TOPIC
+from rivven.cluster.metadata.topics import Topic
+from rivven.config.models import Config
+from rivven.config.processes import PROCESSES_NAME
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.errors import StorageFailed
+from rivven.features.tiered_storage.backup import logs
+from rivven.features.tiered_storage.backup.new_cluster import restored_events
+from rivven.features.tiered_storage.backup.reader import OpenedBackup
+from rivven.features.tiered_storage.backup.restoration import Restoration
+from rivven.features.tiered_storage.backup.survey import for_each
+from rivven.keys import key_file
+from rivven.keys.key_store import STATE_NAME, open_key_store
+from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
+from rivven.keys.store_copy import keks_in, restore_remote_keys
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.files import OsFiles
+from rivven.log.identity import LOCK_NAME, lock_directory
+from rivven.machine.journal_frames import slices
+from rivven.remote.store import OwnerMark
+from rivven.telemetry import Metrics
+from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProvider, KeyRefused
+
+_STORE_PARTS = ("topics", "secrets", "public", "certificates", "plain", "plans", "keks", STATE_NAME)
+
+
+def check_empty(config: Config) -> None:
+    """Raises StartFailed unless the data directory is empty, or holds a restore that was cut off."""
+    held = _held(config.data_dir)
+    if held and RESTORING_NAME not in held:
+        reason = f"{config.data_dir} is not empty: it holds {held[0]}"
+        raise StartFailed(reason, "restore into an empty data directory", ExitCode.DATA_DIRECTORY)
+
+
+def _held(directory: Path) -> list[str]:
+    return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if directory.exists() else []
+
+
+def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
+    """Mark the directory, and remove what a restore that was cut off has left. A key store is moved aside."""
+    files, keys = key_file.PrivateOsFiles(), config.storage.encryption.key_directory_of(config.data_dir)
+    lock = lock_directory(OsFiles(), str(config.data_dir))
+    try:
+        check_empty(config)
+        if (keys / STATE_NAME).exists():
+            open_key_store(files, str(keys), cluster_id, may_create=False).close()
+        if RESTORING_NAME not in _held(config.data_dir):
+            os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
+            files.sync_directory(str(config.data_dir))
+        for path in (config.data_dir / name for name in _held(config.data_dir) if name != RESTORING_NAME):
+            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+        for store in (*keys.glob(f"{PROCESSES_NAME}/*/"), keys):
+            for name in (name for name in _STORE_PARTS if (store / name).exists()):
+                key_file.make_directory(files, str(aside := store / f"before-restore-{now_ms}"))
+                (store / name).rename(aside / name)
+    finally:
+        lock.release()
+
+
+async def fill_directory(
+    config: Config, restoration: Restoration, owner: OwnerMark, etag: str | None, details: dict[str, Fact]
+) -> None:
+    """`owner` replaces the mark that has this ETag. Raises StartFailed, RivvenError and OSError."""
+    details = details | {"system_user": system_user()}
+    intent, result = (
+        AuditEvent("cluster_change", "restore", "cluster", each, details=details)
+        for each in (INTENT, SUCCESS)
+    )
+    _clear(config, owner.cluster_id, SystemClock().now_ms())
+    auditing = Auditing(config, OsFiles(), SystemClock(), Metrics())
+    await auditing.start()
+    try:
+        await auditing.trail.intent(intent)
+        async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
+            assert storage.encryption is not None
+            await restoration.fence(owner, etag)
+            await asyncio.to_thread(
+                _restore_keys, config, storage.encryption, restoration, restoration.backup
+            )
+            await _restore_metadata(config, storage, restoration, owner.generation)
+        # The keys of topics are read when the directory is opened.
+        async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
+            await _restore_logs(storage, restoration)
+        await auditing.trail.result(result)
+    finally:
+        await auditing.trail.close()
+    key_file.remove(OsFiles(), str(config.data_dir / RESTORING_NAME))
+
+
+def _restore_keys(
+    config: Config, encryption: Encryption, restoration: Restoration, backup: OpenedBackup
+) -> None:
+    """Fill the new key store. Its signing keys are new, because its audit trail is."""
+    files, provider, image = key_file.PrivateOsFiles(), encryption.provider, backup.image
+    for name in PLAIN_FILES.keys() - {AUDIT_SIGNING, ERASURE_SIGNING}:
+        if secret := backup.secret(name):
+            encryption.secrets.rotate(name, partial(bytes, secret))
+    own = next((store for store in backup.stores if store.label.node == config.node.id), backup.stores[0])
+    # Only a single node goes on with an erasure from its store. In a cluster that is an order.
+    kept = ("public/", "certificates/", "plain/", *(() if image.nodes.by_id else (STATE_NAME,)))
+    for name, content in own.files.items():
+        if name.startswith(kept):
+            path = f"{encryption.store.path}/{name}"
+            key_file.make_directory(files, os.path.dirname(path))
+            key_file.replace_plain(files, path, content)
+    former: dict[str, str | None] = {
+        kek: None for label in backup.contents.stores.values() for kek in label.keks
+    }
+    for store in backup.stores:
+        former |= keks_in(store.files)
+    if own.label.node == config.node.id:
+        mine = {kek: name for kek, name in keks_in(own.files).items() if _has(provider, kek)}
+        encryption.files.remember_keks(mine)
+        former = {kek: name for kek, name in former.items() if kek not in mine}
+    image.apply(FormerKeks(image.of(RemoteKeys).former_keks | former))
+    for topic in restoration.topics:
+        stored = [store.topics[topic.topic_id] for store in backup.stores if topic.topic_id in store.topics]
+        for name in {restoration.config_of(topic).encryption_key, *(old.key_name for old in stored[:1])}:
+            if provider.name == "file" and not _has_name(provider, name):
+                provider.rotate(name)  # The keyring is a new one.
+        if keys := restoration.keys.get(topic.topic_id):
+            now_ms = SystemClock().now_ms()
+            restore_remote_keys(
+                encryption.store, provider, image.cluster_id, stored[0], keys, os.urandom, now_ms
+            )
+
+
+def _has(provider: BuiltInProvider, kek: str) -> bool:
+    try:
+        return provider.state(kek) != "destroyed"
+    except (KeyGone, KeyRefused):
+        return False
+
+
+def _has_name(provider: KeyProvider, name: str) -> bool:
+    with suppress(KeyGone):
+        return bool(provider.current_id(name))
+    return False
+
+
+async def _restore_metadata(
+    config: Config, storage: Storage, restoration: Restoration, generation: int
+) -> None:
+    founder = config.node.id if config.cluster else None
+    events = restored_events(
+        restoration.image,
+        generation,
+        founder,
+        location_of(config),
+        restoration.left_out,
+        restoration.epoch_of,
+    )
+    journal = storage.metadata_journal()
+    try:
+        _ = [record async for record in journal.load()]
+        for some in slices(map(records.encode, events)):
+            await journal.append(some)
+    finally:
+        await journal.close()
+    await storage.metadata_opened()
+
+
+async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
+    """The broker reads a tenant's audit topic from its disk, like the compacted ones."""
+    directory, keys = storage.directory, storage.topic_keys
+    assert directory is not None
+    assert keys is not None
+    configs = {topic.topic_id: restoration.config_of(topic) for topic in restoration.topics}
+    await keys.prepare(
+        {key: each.encryption_key if each.encryption_enabled else None for key, each in configs.items()}
+    )
+    for topic_id, why in keys.waiting().items():
+        raise StorageFailed(f"topic {restoration.image.topics_by_id[topic_id].name} gets no keys: {why}")
+
+    async def make(partition: tuple[Topic, int]) -> None:
+        topic, index = partition
+        config, archive = configs[topic.topic_id], restoration.archive_of(topic.topic_id, index)
+        log = await directory.open_partition(topic.topic_id, index, config)
+        epoch = restoration.epoch_of(topic.topic_id, index)
+        if archive is None:
+            await directory.renew(log, 0, LeaderEpochs([(epoch, 0)]))
+            return
+        markers = await restoration.markers_of(topic.topic_id, archive)
+        read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
+        if read_locally or restoration.is_former(topic, archive):
+            offsets = logs.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
+            start = restoration.start_of(topic.topic_id, index)
+            await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)
+        else:
+            await logs.begin_after(directory, log, archive, restoration.era(topic), epoch, markers)
+
+    await for_each(
+        ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), make
+    )

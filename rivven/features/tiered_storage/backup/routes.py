@@ -1,0 +1,130 @@
+"""The routes about the bucket: how old its backup is, and whether its objects are what was written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Literal
+from uuid import UUID
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.types import Operation
+
+if TYPE_CHECKING:
+    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+
+
+class BackedUpStore(BaseModel):
+    """The key store of one node in the bucket."""
+
+    node: int
+    generation: int
+    keks: list[str] = Field(description="The KEKs that open it.")
+    heartbeat_ms: int | None
+    complete_ms: int | None = Field(description="Up to then, the bucket has all that this node has led.")
+    stopped: bool
+
+
+class RemoteFault(BaseModel):
+    """Something that is wrong with the bucket now."""
+
+    subject: str
+    reason: str
+    message: str
+
+
+class RemoteStatus(BaseModel):
+    """What the bucket says of itself, and what the answering node knows."""
+
+    backup: bool = Field(description="Whether this node has storage.remote.backup.")
+    problem: str = Field(default="", description="Why the bucket could not be read.")
+    cluster_id: str | None = Field(default=None, description="The cluster that owns the prefix.")
+    generation: int | None = Field(default=None, description="It rises with each restore.")
+    complete_ms: int | None = Field(default=None, description="A restore would have all up to this time.")
+    age_seconds: float | None = Field(default=None, description="Null while there is no complete backup.")
+    metadata_ms: int | None = Field(default=None, description="When the metadata was last uploaded.")
+    keks: list[str] = Field(default=[], description="With these KEKs, a restore opens everything.")
+    key_stores: list[BackedUpStore] = []
+    node: int = Field(description="The node of the remaining fields.")
+    partitions: int = Field(description="Those with a remote part that it leads.")
+    remote_bytes: int
+    waiting_bytes: int
+    faults: list[RemoteFault]
+
+
+class RemotePlace(BaseModel):
+    """Where a verification goes on."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    topic_id: UUID
+    partition: int = Field(ge=0)
+    offset: int = Field(ge=0)
+
+
+class RemoteVerifyRequest(BaseModel):
+    """What to verify."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    topic: str | None = Field(default=None, max_length=1024, description="Only this topic.")
+    quick: bool = Field(default=False, description="Check sizes and footers, and download no records.")
+    after: RemotePlace | None = Field(default=None, description="The `next` of the previous answer.")
+
+
+class RemoteFinding(BaseModel):
+    """An object that is not as it should be."""
+
+    problem: Literal["missing", "altered", "unknown"]
+    key: str = Field(description="Its name below the prefix.")
+    topic: str
+    detail: str
+
+
+class RemoteVerified(BaseModel):
+    """A part of a verification."""
+
+    objects: int
+    bytes: int
+    unlisted: int = Field(description="Pieces that are being uploaded, or that await their deletion.")
+    unauthenticated: int = Field(description="Manifests whose signing key only other nodes have.")
+    findings: list[RemoteFinding]
+    next: RemotePlace | None = Field(description="Null at the end.")
+
+
+def routes(inspection: Callable[[], RemoteInspection]) -> list[Route]:
+
+    async def status(_call: AdminRequest) -> RemoteStatus:
+        return RemoteStatus(**await inspection().status())
+
+    async def verify(call: AdminRequest) -> RemoteVerified:
+        asked: RemoteVerifyRequest = call.body or RemoteVerifyRequest()
+        after = (place.topic_id, place.partition, place.offset) if (place := asked.after) else None
+        return RemoteVerified(**await inspection().verify(asked.topic, after, quick=asked.quick))
+
+    return [
+        Route(
+            "GET",
+            "/v1/remote",
+            Reach.OPERATOR,
+            Permission(Operation.DESCRIBE),
+            status,
+            "How old the backup in the bucket is, which KEKs a restore needs, and what is wrong",
+            RemoteStatus,
+        ),
+        Route(
+            "POST",
+            "/v1/remote/verify",
+            Reach.OPERATOR,
+            Permission(Operation.ALTER),
+            verify,
+            "Find missing, altered and unknown objects in the bucket; ask again until `next` is null",
+            RemoteVerified,
+            request=RemoteVerifyRequest,
+            optional_body=True,
+            only_asks=True,
+            facts=lambda _call: {},
+        ),
+    ]

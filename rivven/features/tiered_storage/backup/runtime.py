@@ -1,0 +1,79 @@
+"""Starts the backup, and builds what answers `rivven remote`. Nothing else imports this module."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from uuid import UUID
+
+from rivven.app.services import Services, Stage
+from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
+from rivven.features.tiered_storage.service import Tiering
+from rivven.keys.bootstrap import BOOTSTRAP_NAME
+from rivven.keys.key_file import PrivateOsFiles, disk_failures
+from rivven.keys.store_copy import export_store
+from rivven.keys.topic_ring import TopicKey
+from rivven.log.encryption.sealing import KeyUnavailable
+from rivven.remote.store import RemoteStore
+
+FLUSH_SHARE, LAST_ROUND_SHARE = 1 / 3, 1 / 6
+"""The shares of `shutdown_timeout_secs` for the last records, and for the last metadata and heartbeat. The
+other half is left for closing the logs."""
+
+
+def start_backup(s: Services, remote: RemoteStore, tiering: Tiering) -> BackupWriter:
+    """The secret that seals the metadata is shared by then."""
+    encryption, settings = s.storage.encryption, s.config.storage.remote
+    assert encryption is not None
+    assert settings is not None
+    bootstrap, store, metadata_key = (
+        s.config.data_dir / BOOTSTRAP_NAME,
+        encryption.store,
+        encryption.metadata_key,
+    )
+
+    def copy() -> StoreCopy:
+        with disk_failures(str(bootstrap)):
+            wrapped = bootstrap.read_bytes()
+        return StoreCopy(export_store(PrivateOsFiles(), store.path), wrapped, metadata_key.backup_key())
+
+    writer = BackupWriter(
+        remote,
+        s.metadata,
+        s.replicas,
+        s.membership,
+        s.backup_secret,
+        copy,
+        lambda: (store.changes, metadata_key.kek_id),
+        settings.backup_interval,
+    )
+    encryption.copies.upload = writer.renew
+    tiering.flush_ms = round(settings.backup_interval * 1000)
+    s.metrics.watch_backup(writer.age_seconds, lambda: settings.backup_interval)
+    running = s.tasks.spawn(writer.run(), "backup")
+
+    async def stop() -> None:
+        await flush_backup(s, tiering)
+        running.cancel()
+        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_SHARE)
+
+    s.on_stop(Stage.UPLOADS, stop)
+    return writer
+
+
+async def flush_backup(s: Services, tiering: Tiering) -> None:
+    """Upload the records that the backup lacks, for a bounded time."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_SHARE):
+            await tiering.flush_for_stop()
+
+
+def inspection_of(s: Services, remote: RemoteStore, tiering: Tiering) -> RemoteInspection:
+    def key_of(topic_id: UUID, key_id: bytes) -> TopicKey | None:
+        with suppress(KeyUnavailable):
+            return keys.remote_key(topic_id, key_id) if (keys := s.storage.topic_keys) else None
+        return None
+
+    secret = s.backup_secret.get if s.replicas.backs_up else None
+    return RemoteInspection(remote, s.metadata, tiering, key_of, secret)

@@ -1,0 +1,197 @@
+"""Looks at what the bucket holds: for `rivven remote status`, for `verify`, and before a restore.
+
+Nothing here writes or deletes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final, Literal, NamedTuple, TypeVar
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.metadata.topics import Topic
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.objects import Contents
+from rivven.remote.archive import Archive
+from rivven.remote.bucket import Altered, Bucket, Missing
+from rivven.remote.faults import BucketFaults
+from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, from_offset, topic_folder
+from rivven.remote.store import FENCE_KEY, OWNER_KEY, read_owner
+
+PARTITIONS_AT_ONCE: Final = 16
+_SPAN: Final = re.compile(r"[0-9]{20}-[0-9]{1,10}-[0-9a-f]{16}(\.page)?")
+
+T = TypeVar("T")
+
+
+class ObjectFinding(NamedTuple):
+    problem: Literal["missing", "altered", "unknown"]
+    key: str
+    topic: str
+    detail: str
+
+
+class Unreported(BucketFaults):
+    """For a store whose caller tells of every error itself."""
+
+    def report(self, subject: str, reason: str, message: str) -> None:
+        return
+
+
+async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
+    """What anybody who may read the bucket can tell, without a key. Raises BucketError."""
+    owner, _ = await read_owner(bucket)
+    contents = await objects.read_contents(bucket)
+    snapshot, complete_ms = contents.snapshot, contents.complete_ms
+    beats = {(beat.generation, beat.node): beat for beat in contents.heartbeats.values()}
+    stores = []
+    for label in sorted(contents.stores.values(), key=lambda each: (each.node, each.generation, each.member)):
+        beat = beats.get((label.generation, label.node))
+        stores.append(
+            {
+                "node": label.node,
+                "generation": label.generation,
+                "keks": list(label.keks),
+                "heartbeat_ms": beat and beat.taken_ms,
+                "complete_ms": (beat and beat.complete_ms) or None,
+                "stopped": bool(beat and beat.stopped),
+            }
+        )
+    return {
+        "cluster_id": owner and owner.cluster_id,
+        "generation": owner and owner.generation,
+        "metadata_ms": snapshot and snapshot.taken_ms,
+        "complete_ms": complete_ms or None,
+        "age_seconds": max(0, now_ms() - complete_ms) / 1000 if complete_ms else None,
+        "keks": sorted({kek for label in contents.stores.values() for kek in label.keks}),
+        "key_stores": stores,
+    }
+
+
+async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
+    """Act on several items at once. The first error cancels the others, and is raised."""
+    left = iter(items)
+
+    async def work() -> None:
+        for item in left:
+            await action(item)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(PARTITIONS_AT_ONCE):
+                group.create_task(work())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+class BucketCheck:
+    """Collects findings. Its calls raise the other errors of the bucket, and those of an archive's keys."""
+
+    def __init__(self, bucket: Bucket, contents: Contents) -> None:
+        self._bucket = bucket
+        self._contents = contents
+        self.heads = {
+            f"{folder}{index}/"
+            for label in contents.stores.values()
+            for folder, indexes in label.uploaded.items()
+            for index in indexes
+        }
+        """The folders of the partitions that must have a head."""
+        self.findings: list[ObjectFinding] = []
+        self.objects = self.bytes = self.unlisted = 0
+        """`unlisted` are uploads that are under way or have failed, and pieces that await their deletion."""
+
+    @contextmanager
+    def _finding(self, key: str, topic: str = "") -> Iterator[None]:
+        try:
+            yield
+        except Missing:
+            self.findings.append(ObjectFinding("missing", key, topic, "it is not in the bucket"))
+        except Altered as error:
+            self.findings.append(ObjectFinding("altered", key, topic, error.message))
+
+    def _unknown(self, keys: Iterable[str], topic: str, detail: str) -> None:
+        self.findings += (ObjectFinding("unknown", key, topic, detail) for key in keys)
+
+    async def _names(self, prefix: str) -> set[str]:
+        """The objects and folders directly under a prefix."""
+        found = {each.key for each in await self._bucket.list(prefix, shallow=True)} - {prefix}
+        return found | {f"{prefix}{name}/" for name in await self._bucket.folders(prefix)}
+
+    async def top(self, image: Callable[[], MetadataImage]) -> None:
+        """Find what belongs to no topic. The image is taken after the listing, so it knows new topics."""
+        names = await self._names("")
+        folders = image().of(RemoteFolders)
+        known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
+        names -= {OWNER_KEY, FENCE_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
+        names |= {
+            each.key for each in await self._bucket.list(objects.FOLDER) if not objects.is_known(each.key)
+        }
+        self._unknown(sorted(names), "", "it belongs to no topic of this cluster")
+
+    async def backup(self, generation: int, members: Iterable[int], secret: bytes) -> None:
+        """Check the snapshot, and the key stores of these members."""
+        self.findings += (
+            ObjectFinding("altered", key, "", why) for key, why in self._contents.altered.items()
+        )
+        snapshot = objects.snapshot_key(generation)
+        for key in (snapshot, *(objects.store_key(generation, member) for member in members)):
+            if key not in self._contents.altered:
+                with self._finding(key):
+                    stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
+                    check = objects.unseal if key == snapshot else objects.check_tag
+                    await asyncio.to_thread(check, key, stored, secret)
+                    self.objects, self.bytes = self.objects + 1, self.bytes + len(stored)
+
+    async def topic(self, topic: Topic, era: int) -> None:
+        folder = topic_folder(topic.topic_id, era)
+        names = await self._names(folder) - {f"{folder}{index}/" for index in range(topic.partitions)}
+        self._unknown(sorted(names), topic.name, "it belongs to no partition of the topic")
+
+    async def head(self, archive: Archive, topic: str) -> dict[str, int] | None:
+        """Read a partition's head. Returns the sizes of its objects, or None if it has no sound head."""
+        key = archive.folder + HEAD_NAME
+        with self._finding(key, topic):
+            found = await archive.load()
+            # A head lists only what was there before it, so the listing comes second.
+            sizes = {each.key: each.size for each in await self._bucket.list(archive.folder)}
+            if found:
+                return sizes
+            if key not in sizes and (sizes or archive.folder in self.heads):
+                raise Missing(key)
+        return None
+
+    async def pieces(
+        self,
+        archive: Archive,
+        topic: str,
+        sizes: dict[str, int],
+        check: Callable[[Piece], Awaitable[object]],
+        offset: int = 0,
+        go_on: Callable[[], bool] = lambda: True,
+    ) -> int | None:
+        """Check the pieces from an offset on. Returns the offset at which `go_on` has ended that, if any."""
+        spans: list[ManifestEntry] = [*archive.head.pages, *archive.head.pieces]
+        listed: list[Piece] = []
+        for span in spans:
+            with self._finding(archive.key(span), topic):
+                listed += await archive.entries(span)
+        if not offset:
+            others = sizes.keys() - {archive.folder + HEAD_NAME, *map(archive.key, (*spans, *listed))}
+            strange = {key for key in others if not _SPAN.fullmatch(key.removeprefix(archive.folder))}
+            self._unknown(sorted(strange), topic, "no manifest lists it")
+            self.unlisted += len(others - strange)
+        for piece in from_offset(listed, max(offset, archive.start)):
+            key, size = archive.key(piece), piece.size + piece.footer_size
+            with self._finding(key, topic):
+                if sizes.get(key, size) != size:
+                    raise Altered(f"it has {sizes[key]} bytes instead of {size}")
+                await check(piece)
+            self.objects, self.bytes = self.objects + 1, self.bytes + size
+            if not go_on() and piece.end_offset < archive.end:
+                return piece.end_offset
+        return None

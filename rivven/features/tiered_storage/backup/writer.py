@@ -1,0 +1,348 @@
+"""Keeps a node's key store, the metadata and a heartbeat in the bucket. `cluster/tiering` uploads pieces.
+
+Each generation writes a folder of its own, so a cluster that has not yet noticed its restore harms nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from msgspec import json, msgpack
+
+from rivven.cluster.links import Membership
+from rivven.cluster.metadata import records
+from rivven.cluster.metadata.audit_heads import AuditHeadKept
+from rivven.cluster.metadata.bucket_fence import FenceAdvanced
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.remote_folders import FolderGivenUp
+from rivven.cluster.metadata.remote_keys import RemoteKeys, round_of
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import TopicDeleted
+from rivven.cluster.replicas import Replicas
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError, StorageFailed
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
+from rivven.features.tiered_storage.backup.objects import L, SnapshotLabel, StoreLabel, WriterHeartbeat
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.keys.store_copy import topics_in
+from rivven.machine.journal_frames import payload_of
+from rivven.remote.bucket import Altered, BucketError, Conflict, Missing
+from rivven.remote.manifest import topic_folder
+from rivven.remote.store import RemoteStore
+
+PERIOD_SECONDS_MAX: Final = 10.0
+"""The longest time between two heartbeats, and between a change of the metadata and its upload."""
+CLEANING_MS: Final = 600_000
+RENEWAL_MS: Final = 3_600_000
+"""What has not changed is uploaded again this often, in case somebody has deleted or altered it."""
+NAMED_MAX: Final = 10
+"""Most partitions that a stop names as not uploaded."""
+_SUBJECT: Final = "the backup"
+
+_log = logging.getLogger("rivven.remote")
+
+
+class StoreCopy(NamedTuple):
+    """A node's key store and `encryption.key` at one moment, and the key that seals them."""
+
+    files: dict[str, bytes]
+    bootstrap: bytes
+    secret: bytes
+
+
+class BackupWriter:
+    """Belongs to the event loop. `copy` blocks, and `version` differs whenever the copy would."""
+
+    def __init__(
+        self,
+        store: RemoteStore,
+        metadata: MetadataService,
+        replicas: Replicas,
+        membership: Membership | None,
+        secret: AgreedSecret,
+        copy: Callable[[], StoreCopy],
+        version: Callable[[], object],
+        interval_s: float,
+    ) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._replicas = replicas
+        self._membership = membership
+        self._secret = secret
+        self._copy = copy
+        self._version = version
+        self._now_ms = store.clock.now_ms
+        self._period_s = min(PERIOD_SECONDS_MAX, interval_s / 2)
+        self._generation = metadata.image.of(Identifiers).generation
+        self._alone = asyncio.Lock()
+        self._backlog = UploadBacklog()
+        self._uploaded: tuple[object, object] | None = None
+        """What the copy of the key store in the bucket was made from."""
+        self._changes, self._deletions, self._saved_changes = 1, 1, 0
+        """Commits since the start, their number at the last deletion of a topic, and at the last snapshot."""
+        self._changed_index = metadata.index
+        self._earlier_ms: int | None = None
+        self._saved_ms = 0
+        self._renewed_ms = self._now_ms()
+        self._cleaned: tuple[object, int] = None, 0
+        self.complete_ms = 0
+        """The bucket has all that this node answered for at that time. It is 0 while none is known."""
+        metadata.on_commit(self._committed)
+
+    def age_seconds(self) -> float:
+        return max(0, self._now_ms() - self.complete_ms) / 1000 if self.complete_ms else math.inf
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if not all(isinstance(event, AuditHeadKept | FenceAdvanced) for event in events):
+            self._changes, self._changed_index = self._changes + 1, self._metadata.index
+        if any(isinstance(event, TopicDeleted | FolderGivenUp | ImageReplaced) for event in events):
+            self._deletions = self._changes
+
+    @property
+    def _controls(self) -> bool:
+        own = self._membership
+        return own is None or (own.controller == own.node_id and own.leased)
+
+    def _label(self) -> dict[str, Any]:
+        return {
+            "cluster_id": self._metadata.image.cluster_id,
+            "generation": self._generation,
+            "node": self._metadata.node_id,
+            "taken_ms": self._now_ms(),
+        }
+
+    async def run(self) -> None:
+        while True:
+            await self.round()
+            await asyncio.sleep(self._period_s if self.complete_ms else min(self._period_s, 1))
+
+    async def stop(self, seconds: float) -> None:
+        """Upload the last changes, tell a restore not to wait for this node, and log what is left."""
+        changes = self._changes
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                if self._store.writable:
+                    await self.round(stopped=True)
+        left = list(self._left_behind())
+        if len(left) > NAMED_MAX:
+            left[NAMED_MAX:] = [f"records of {len(left) - NAMED_MAX} more partitions"]
+        if self._saved_changes < changes:
+            left.append("the last changes of the metadata")
+        if left:
+            _log.warning(
+                "the node stops, and the backup may lack %s; keep its disk, and start it again to upload",
+                ", ".join(left),
+            )
+
+    def _left_behind(self) -> Iterator[str]:
+        """The records that are not uploaded, of the partitions for which no other leader will do that."""
+        node_id = self._metadata.node_id
+        for partition in self._replicas:
+            remote, row = partition.remote, partition.row
+            ours = row is None or row.leader == node_id or (row.leader < 0 and node_id in row.synced)
+            if (
+                ours
+                and remote is not None
+                and (first := max(remote.start, remote.end)) < partition.high_watermark
+            ):
+                name = f"{partition.topic_name}-{partition.index}"
+                yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
+
+    async def round(self, *, stopped: bool = False) -> None:
+        """Upload what has changed, and then the heartbeat, which also tells of a failure."""
+        began_ms, failed = self._now_ms(), False
+        try:
+            await self._claim()
+            if self._earlier_ms is None:
+                self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
+            if abs(began_ms - self._renewed_ms) >= RENEWAL_MS:
+                self._renewed_ms, self._uploaded, self._changes = began_ms, None, self._changes + 1
+            await self.upload(with_metadata=True, stopping=stopped)
+            self._saved_ms = began_ms if self._saved_changes == self._changes else self._saved_ms
+            self._store.faults.clear(_SUBJECT)
+        except RivvenError as error:
+            failed = True
+            if not isinstance(error, BucketError):  # The store has reported those.
+                self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
+        earlier_ms = self._earlier_ms or 0
+        records_ms = self._backlog.look(self._progress(), self._now_ms(), earlier_ms)
+        self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
+        if self._store.writable:
+            with suppress(BucketError):
+                await self._beat(stopped)
+                if self._controls and not (failed or stopped):
+                    await self._clean()
+
+    async def _claim(self) -> None:
+        await self._store.claim(self._metadata.image.cluster_id, self._generation)
+        self._store.check_writable()
+
+    def _progress(self) -> Iterator[UploadProgress]:
+        for partition in self._replicas:
+            if (remote := partition.remote) is None:
+                continue
+            if remote.log is not None:  # A new start of the log waits for its upload like a record.
+                yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
+            if partition.high_watermark > remote.start:
+                in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
+                yield UploadProgress(partition.log.key, partition.high_watermark, remote.end, in_sync)
+
+    async def renew(self) -> None:
+        """Return when the bucket has the key store as it is now. Raises RivvenError."""
+        if self._uploaded is None or self._uploaded[0] != self._version() or self.lists_deleted_topics:
+            await self._claim()
+            await self.upload(with_metadata=False)
+
+    @property
+    def lists_deleted_topics(self) -> bool:
+        """Whether the snapshot in the bucket may have a topic that is gone."""
+        return self._deletions > self._saved_changes
+
+    async def upload(self, *, with_metadata: bool, stopping: bool = False) -> None:
+        """A deleted topic leaves the snapshot before its keys leave the bucket, and so before its shredding
+        ends. The first copy of the key store comes earlier still, because it opens the snapshot."""
+        secret = await self._secret.get()
+        async with self._alone:
+            if self._uploaded is None:
+                await self._upload_store(secret)
+            if self.lists_deleted_topics:
+                await self._upload_metadata(secret, even_as_follower=True)
+            await self._upload_store(secret)
+            if with_metadata and self._changes > self._saved_changes:
+                # A cluster that stops as a whole has no controller left to do it.
+                await self._upload_metadata(secret, even_as_follower=stopping)
+
+    async def _upload_store(self, secret: bytes) -> None:
+        heads: dict[str, list[int]] = {}
+        for partition in self._replicas:
+            if (remote := partition.remote) is not None and remote.end:
+                heads.setdefault(topic_folder(partition.topic_id, remote.era), []).append(partition.index)
+        version, fields = (self._version(), heads), self._label()
+        if version == self._uploaded:
+            return
+        nodes = self._metadata.image.nodes
+        member = nodes.known(self._metadata.node_id).member if nodes.by_id else 0
+        content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
+        # The condition keeps a write that was given up from arriving after a later one.
+        key = objects.store_key(self._generation, member)
+        found, etag = await self._stored(key, StoreLabel)
+        if found is not None:
+            self._check_no_key_is_lost(found, objects.label_in(key, content, StoreLabel))
+        self._store.check_writable()
+        await self._store.put_if(key, content, etag)
+        self._uploaded = version
+
+    def _check_no_key_is_lost(self, old: StoreLabel, new: StoreLabel) -> None:
+        """The key store lies on a disk of its own, so it can be an old copy although the metadata is not."""
+        image, dropped = self._metadata.image, set(old.remote_keys).difference(new.remote_keys)
+        for state in image.remote_keys.values() if dropped else ():
+            for key_id in dropped.intersection(state.holders):
+                last = set(state.holders[key_id]) <= {new.member} and round_of(key_id) >= state.oldest_round
+                if last and (topic := image.topics_by_id.get(state.topic_id)):
+                    raise StorageFailed(
+                        f"the key store is older than its backup, which has the only remote key of topic"
+                        f" {topic.name}; put the newer key store back, restore, or delete the topic"
+                    )
+
+    def _sealed_store(
+        self, fields: dict[str, Any], member: int, heads: dict[str, list[int]], secret: bytes
+    ) -> bytes:
+        copy = self._copy()
+        topics = [stored for stored in topics_in(copy.files).values() if stored.remote_ids]
+        keks = {json.decode(copy.bootstrap)["kek"], *(stored.wrapped.key_id for stored in topics)}
+        label = StoreLabel(
+            **fields,
+            member=member,
+            bootstrap=copy.bootstrap.decode(),
+            keks=tuple(sorted(keks)),
+            remote_keys=tuple(key_id.hex() for stored in topics for key_id in stored.remote_ids),
+            uploaded={folder: tuple(indexes) for folder, indexes in heads.items()},
+        )
+        sealed = objects.seal(label, copy.secret, msgpack.encode((secret, copy.files)))
+        return sealed + objects.tag_of(sealed, secret)
+
+    async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
+        key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
+        found, etag = await self._stored(key, SnapshotLabel)
+        if not self._controls:
+            # Indexes go back only in a recovery, after which the controller writes whatever it finds.
+            if found is not None and found.index >= needed:
+                self._saved_changes = changes
+                return
+            if not even_as_follower:
+                self._saved_ms = max(self._saved_ms, found.taken_ms if found else 0)
+                return
+        label = SnapshotLabel(**self._label(), index=self._metadata.index)
+        changes, events = self._changes, self._metadata.image.events()
+        encoded = [records.encode(event) async for event in pausing(events)]
+        content = await asyncio.to_thread(lambda: objects.seal(label, secret, payload_of(encoded)))
+        self._store.check_writable()
+        try:
+            await self._store.put_if(key, content, etag)
+        except Conflict:
+            found, _ = await self._stored(key, SnapshotLabel)
+            if found is None or (found != label and not (self._membership and found.index >= needed)):
+                raise
+            return
+        self._saved_changes, self._saved_ms = changes, label.taken_ms
+
+    async def _stored(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
+        with self._store.reporting("reading the backup"):
+            try:
+                return await objects.read_label(self._store.bucket, key, kind)
+            except Missing:
+                return None, None
+            except Altered:
+                return None, (await self._store.bucket.get(key, 0, 1)).etag
+
+    async def _beat(self, stopped: bool) -> None:
+        image = self._metadata.image
+        rows = (row for topic in image.topics_by_id.values() for row in topic.rows if row.leader < 0)
+        beat = WriterHeartbeat(
+            **self._label(),
+            period_ms=round(self._period_s * 1000),
+            complete_ms=self.complete_ms,
+            awaited=tuple(sorted(image.nodes.alive.union(*(row.synced for row in rows)))),
+            stopped=stopped,
+        )
+        await self._store.put(objects.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
+
+    async def _clean(self) -> None:
+        """Delete what earlier generations and former members wrote, except for keys that objects may need."""
+        image, now_ms = self._metadata.image, self._now_ms()
+        members = {node.member for node in image.nodes.by_id.values()} or {0}
+        if members == self._cleaned[0] and now_ms - self._cleaned[1] < CLEANING_MS:
+            return
+        with self._store.reporting("reading the backup"):
+            contents = await objects.read_contents(self._store.bucket)
+            folders = await self._store.bucket.folders("")
+        if objects.snapshot_key(self._generation) not in contents.snapshots:
+            return
+        image = (
+            self._metadata.image
+        )  # It must be no older than the listing, or a new member would be unknown.
+        members = {node.member for node in image.nodes.by_id.values()} or {0}
+        stores = {objects.store_key(self._generation, member) for member in members}
+        kept = {objects.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
+        kept |= {*stores, objects.heartbeat_key(self._generation, self._metadata.node_id)}
+        kept.add(objects.snapshot_key(self._generation))
+        needed = {key for state in image.of(RemoteKeys).by_topic.values() for key in state.holders}
+        needed.difference_update(
+            *(contents.stores[key].remote_keys for key in stores & contents.stores.keys())
+        )
+        topics = set(map(str, image.topics_by_id))
+        unknown = {f"{name}/" for name in folders if name.partition(".")[0] not in topics}
+        for key, label in contents.stores.items():
+            if needed.intersection(label.remote_keys) or unknown.intersection(label.uploaded):
+                kept.add(key)
+        labels = {**contents.snapshots, **contents.stores, **contents.heartbeats}
+        gone = [key for key, label in labels.items() if label.generation <= self._generation]
+        await self._store.delete([key for key in gone if key not in kept])
+        self._cleaned = members, now_ms

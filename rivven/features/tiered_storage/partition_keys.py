@@ -1,0 +1,141 @@
+"""Decides whether a partition's objects are sealed, and under which key (`remote.sealing.PieceKeys`).
+
+A broker without encryption uses it too, and imports no key store for it. It notes that a topic has plain
+objects, because an encryption that comes later believes a plain head only after that note.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from rivven.cluster.metadata.remote_keys import AllowPlainObjects, RemoteKeyState, round_of
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
+from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
+from rivven.remote.bucket import Altered
+from rivven.remote.sealing import checked, signed, signer_of
+
+if TYPE_CHECKING:
+    from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+
+PATIENCE = (0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)
+"""The pauses in which the replicas usually get a new key. After them the caller has to try again."""
+
+
+class PartitionKeys:
+    """One for each leadership or reader. It belongs to the event loop, but any thread may call `sealer`."""
+
+    def __init__(
+        self, metadata: MetadataService, keeper: RemoteKeyKeeper | None, topic_id: UUID, partition: int
+    ) -> None:
+        self._metadata = metadata
+        self._known_keeper = keeper
+        self._topic_id = topic_id
+        self._partition = partition
+        self._signer = ""
+        """The key of the head that was read. The partition depends on it, whoever holds it by now."""
+        self._used = ""
+        """The newest key that this leader has written under. The backup has it."""
+        self._lowest_round = 0
+        """Earlier keys may be retired at any moment, because the partition may have been reported."""
+        self._pauses = iter(PATIENCE)
+
+    @property
+    def _keeper(self) -> RemoteKeyKeeper:
+        if self._known_keeper is None:
+            raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
+        return self._known_keeper
+
+    @property
+    def _topic(self) -> Topic:
+        topic = self._metadata.image.topics_by_id.get(self._topic_id)
+        if topic is None:
+            raise KeyUnavailable("the topic is deleted")
+        return topic
+
+    @property
+    def _state(self) -> RemoteKeyState:
+        return self._metadata.image.remote_keys.get(self._topic_id) or RemoteKeyState(self._topic_id)
+
+    @property
+    def _encrypted(self) -> bool:
+        return self._metadata.topic_config(self._topic).encryption_enabled
+
+    async def admit(self, header: SegmentHeader | None) -> bytes:
+        if header is None:
+            await self._allow_plain()
+            return b""
+        keys = self._keeper.keys
+        # A segment that waits for its re-encryption has an old data key, so its piece is replaced too.
+        stale = header.topic_key_id != keys.newest(self._topic_id)
+        key_id = await self._key_id(oldest=stale)
+        return keys.rewrapped(header, key_id).encode()
+
+    async def sign(self, content: bytes) -> bytes:
+        if not (self._encrypted or self._signer or self._state.holders):
+            await self._allow_plain()
+            return content
+        try:
+            key_id = await self._key_id()
+        except KeyUnavailable:
+            if self._signer or self._used or not self._state.plain:
+                raise
+            return content  # A plain manifest stays in use while its topic waits for the first key.
+        key = self._keeper.keys.remote_key(self._topic_id, key_id)
+        return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
+
+    async def verify(self, stored: bytes) -> bytes:
+        key_id = signer_of(stored)
+        if key_id is None:
+            if self._signer or (not self._state.plain and (self._encrypted or self._state.holders)):
+                raise Altered("the manifest of an encrypted topic is not signed")
+            return stored
+        if key_id.hex() not in self._keeper.stored(self._topic_id):
+            if key_id.hex() not in self._state.holders:
+                raise Altered("the manifest is signed with a key that the topic does not have")
+            await self._keeper.look_after(self._topic_id)
+        tag = self._keeper.keys.remote_key(self._topic_id, key_id).tag
+        content = checked(stored, self._topic_id, self._partition, tag)
+        self._signer = key_id.hex()
+        self._lowest_round = max(self._lowest_round, round_of(self._signer))
+        return content
+
+    def sealer(self, header: SegmentHeader) -> Sealer:
+        return self._keeper.keys.sealer(header)
+
+    async def of_this_round(self) -> bytes:
+        """The key for pieces that are re-encrypted. No earlier one is used afterwards. Raises RivvenError."""
+        key_id = await self._key_id(self._state.round)
+        self._lowest_round = max(self._lowest_round, round_of(key_id.hex()))
+        return key_id
+
+    async def _allow_plain(self) -> None:
+        if not self._encrypted and (not self._state.plain or self._partition in self._state.resealed):
+            await self._metadata.submit(AllowPlainObjects(self._topic_id))
+        if self._encrypted:
+            raise KeyUnavailable(
+                f"a segment is not encrypted, and waits for: rivven keys reencrypt --topic {self._topic.name}"
+            )
+
+    def _usable(self, from_round: int) -> list[str]:
+        state, stored = self._state, self._keeper.stored(self._topic_id)
+        agreed = state.usable(self._topic, self._partition, self._metadata.image.nodes)
+        keys = (key for key in (self._signer, self._used, *agreed) if key in stored)
+        retired = state.round if self._partition in state.resealed else state.oldest_round
+        lowest = max(from_round, self._lowest_round, retired)
+        return sorted((key for key in keys if round_of(key) >= lowest), key=round_of)
+
+    async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
+        """The newest key that the partition may depend on. It is made if there is none."""
+        if not self._usable(from_round):
+            await self._keeper.make(self._topic_id)
+        while not (usable := self._usable(from_round)):
+            if (pause := next(self._pauses, None)) is None:
+                raise KeyUnavailable("the remote key waits for all in-sync replicas, and for most replicas")
+            await asyncio.sleep(pause)
+        if self._used != usable[-1]:
+            await self._keeper.back_up(usable[-1])
+            self._used, self._pauses = usable[-1], iter(PATIENCE)
+        return bytes.fromhex(usable[0 if oldest else -1])

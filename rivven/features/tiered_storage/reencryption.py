@@ -1,0 +1,182 @@
+"""Re-encrypts the pieces of the partitions that this node leads, after its own segments are rewritten.
+
+The manifest shows what is left, so a crash or a new leader loses only the work on one piece. The old remote
+key is retired once the leaders of all partitions have reported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.key_orders import KeyOrders
+from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyState, round_of
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.partition import Partition
+from rivven.errors import RivvenError, StorageFailed
+from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+from rivven.features.tiered_storage.partition_keys import PartitionKeys
+from rivven.log.encryption.reencryption import ReencryptionProgress
+from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, open_frame, parse_frame, seal_batch
+from rivven.records.batch import parse_header
+from rivven.remote.archive import Archive
+from rivven.remote.manifest import Piece
+from rivven.remote.remote_log import RemoteLog, Resealed
+
+LOOK_SECONDS = 0.25
+FAILURE_SECONDS_MAX = 60.0
+"""The pause after a failure doubles up to this, because every try may download a piece for nothing."""
+TURN_BYTES = 1 << 20
+"""Other tasks get a turn after this many bytes, or after 128 batches."""
+
+_log = logging.getLogger("rivven.keys")
+
+
+class Resealer:
+    """Belongs to the event loop. `archive_of` reads the folder of a partition that has no remote part."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        keeper: RemoteKeyKeeper,
+        partitions_of: Callable[[str], Iterable[Partition]],
+        archive_of: Callable[[Partition], Archive],
+        bytes_per_second: int,
+    ) -> None:
+        self.keeper = keeper
+        self._metadata = metadata
+        self._partitions_of = partitions_of
+        self._archive_of = archive_of
+        self._rate = bytes_per_second
+        self._done: dict[UUID, tuple[int, Counter[int]]] = {}
+        """The round, and the bytes that were replaced in each partition."""
+        self._problems: dict[UUID, str] = {}
+        self._changed = asyncio.Event()
+        metadata.on_commit(self._committed)
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        if any(
+            isinstance(e, ImageReplaced) or (isinstance(e, RemoteKeyState) and e.resealing) for e in events
+        ):
+            self._changed.set()
+
+    def progress(self, topic_id: UUID) -> ReencryptionProgress | None:
+        """None unless the topic's pieces are being replaced, or were since the start."""
+        state = self.keeper.state(topic_id)
+        number, done = self._done.get(topic_id, (0, Counter()))
+        if not state.resealing and not number:
+            return None
+        done = done if number == state.round else Counter()
+        sizes = ((each.index, each.remote.log) for each in self._waiting(state) if each.remote)
+        left = sum(max(0, remote.size_bytes - done[index]) for index, remote in sizes if remote)
+        kept = any(round_of(key.hex()) < state.round for key in self.keeper.keys.remote_ids(topic_id) or ())
+        problem = self._problems.get(topic_id) or self.keeper.problems.get(topic_id, "")
+        return ReencryptionProgress(done.total(), left, not state.resealing and not kept, problem)
+
+    def _waiting(self, state: RemoteKeyState) -> list[Partition]:
+        topic = self._metadata.image.topics_by_id.get(state.topic_id)
+        if topic is None or not state.resealing:
+            return []
+        hosted, done = self._partitions_of(topic.name), set(state.resealed)
+        return [
+            each
+            for each in hosted
+            if each.topic_id == topic.topic_id and each.leads and each.index not in done
+        ]
+
+    async def run(self) -> None:
+        delay = LOOK_SECONDS
+        while True:
+            self._changed.clear()
+            states = self._metadata.image.remote_keys
+            topic_ids = [state.topic_id for state in states.values() if state.resealing]
+            self._done = {key: done for key, done in self._done.items() if key in states}
+            self._problems = {key: text for key, text in self._problems.items() if key in topic_ids}
+            for topic_id in topic_ids:
+                await self._reseal_topic(self.keeper.state(topic_id))
+            delay = min(2 * delay, FAILURE_SECONDS_MAX) if self._problems else LOOK_SECONDS
+            with suppress(TimeoutError):
+                async with asyncio.timeout(delay if topic_ids else None):
+                    await self._changed.wait()
+
+    async def _reseal_topic(self, state: RemoteKeyState) -> None:
+        topic_id, problem = state.topic_id, ""
+        if self._done.get(topic_id, (0,))[0] != state.round:
+            self._done[topic_id] = state.round, Counter()
+        orders = self._metadata.image.of(KeyOrders).due(self.keeper.member)
+        if topic_id in self.keeper.keys.rewriting() or any(order.topic_id == topic_id for order in orders):
+            return  # Until its segments have new data keys, new pieces would have the old ones.
+        for partition in self._waiting(state):
+            report = PartitionResealed(topic_id, partition.index, partition.leader_epoch, state.round)
+            try:
+                await self._reseal(partition, state.round)
+                await self._metadata.submit(report)
+            except RivvenError as error:
+                problem = problem or f"partition {partition.index}, in the bucket: {error}"
+        if problem and problem != self._problems.get(topic_id):
+            _log.warning("the re-encryption of topic %s waits: %s", topic_id, problem)
+        self._problems.pop(topic_id, None)
+        if problem:
+            self._problems[topic_id] = problem
+
+    async def _reseal(self, partition: Partition, number: int) -> None:
+        if partition.remote is None:
+            if await (archive := self._archive_of(partition)).load():
+                raise StorageFailed(
+                    f"{archive.folder} is not kept up; turn the backup on, or delete that folder"
+                )
+            return
+        remote = partition.remote.readable()
+        async for size in reseal(remote, self.keeper, number):
+            self._done[partition.topic_id][1][partition.index] += size
+            await asyncio.sleep(size / self._rate)
+
+
+async def reseal(remote: RemoteLog, keeper: RemoteKeyKeeper, number: int) -> AsyncIterator[int]:
+    """Replace each piece that is plain or of an earlier round, and yield its size. Raises RivvenError."""
+    keys = remote.keys
+    assert isinstance(keys, PartitionKeys)
+
+    def is_old(piece: Piece) -> bool:
+        return piece.sealed is None or round_of(piece.sealed.topic_key_id.hex()) < number
+
+    async def change(piece: Piece, data: memoryview) -> Resealed:
+        key_id = await keys.of_this_round()
+        header, sealer = keeper.keys.create(remote.log.topic_id, remote.log.partition)
+        old = None if piece.sealed is None else Seal(piece.sealed, keys.sealer(piece.sealed))
+        listed = keeper.keys.rewrapped(header, key_id).encode()
+        return await _frames(data, old, piece.position, Seal(header, sealer)), listed, SEGMENT_HEADER_BYTES
+
+    await keys.of_this_round()
+    # The head is written before the last look, because that defeats a write which is still on its way.
+    while True:
+        await remote.rewrite_head()
+        piece = await remote.reseal(is_old, change)
+        if piece is None:
+            return
+        while piece is not None:
+            yield piece.size
+            piece = await remote.reseal(is_old, change, piece.end_offset)
+
+
+async def _frames(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
+    """The batches of a piece under a new data key. Raises FrameRefused."""
+    frames, at, count = bytearray(), 0, 0
+    while at < len(data):
+        if old is None:
+            batch = stored = data[at : at + parse_header(data, at).size_bytes]
+        else:
+            stored = data[at : at + parse_frame(data, at)[1]]
+            batch = memoryview(b"".join(open_frame(old.sealer, old.header, position + at, stored)))
+        frames += seal_batch(new.sealer, new.header, SEGMENT_HEADER_BYTES + len(frames), batch)
+        at, count = at + len(stored), count + max(len(stored), TURN_BYTES // 128)
+        if count >= TURN_BYTES:
+            count = 0
+            await asyncio.sleep(0)
+    return frames

@@ -1,0 +1,139 @@
+"""Starts remote storage. Only a broker with `storage.remote` imports this module."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+
+from msgspec import json
+from msgspec.structs import replace
+
+from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.remote_folders import RemoteFolders
+from rivven.cluster.partition import Partition
+from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.bucket import OpenedBucket, open_bucket
+from rivven.features.tiered_storage.fence import Fence
+from rivven.features.tiered_storage.partition_keys import PartitionKeys
+from rivven.features.tiered_storage.parts import Remote
+from rivven.features.tiered_storage.service import Tiering
+from rivven.features.tiered_storage.sweeper import Sweeper, use_folder
+from rivven.remote.archive import Archive
+from rivven.remote.bucket import Altered, BucketError, Missing
+from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
+
+CLAIM_SECONDS = 60.0
+"""How often a node makes sure that the prefix is still its cluster's."""
+CLAIM_AGAIN_SECONDS = 2.0
+
+_log = logging.getLogger("rivven.remote")
+
+
+def start_remote(s: Services) -> Remote:
+    """It waits for nothing, so a broker starts and takes records while its bucket is down."""
+    opened = open_bucket(s)
+    store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
+    opened.probe.check_owner = partial(_check_owner, s, store)
+    store.cache = opened.cache
+    fence = Fence(store, s.metadata, _place_of(s.config.data_dir))
+    fence.start(s.tasks)
+    s.on_stop(Stage.NOTICE, fence.stop)
+
+    node_id, membership = s.config.node.id, s.membership
+    tiering = Tiering(s.replicas, store, node_id, partial(use_folder, s.metadata), s.tasks)
+    _give_keys(s, store, tiering)
+
+    def sweeps() -> bool:
+        """The objects of a deleted topic stay while the backup may list it, or a restore would miss them."""
+        backup = s.remote.backup if s.remote else None
+        if s.replicas.backs_up and (backup is None or backup.lists_deleted_topics):
+            return False
+        return membership is None or membership.controller == node_id
+
+    sweeper = Sweeper(store, s.metadata, sweeps)
+    if s.replicas.backs_up:
+        from rivven.features.tiered_storage.backup.former_folders import FormerFolders
+
+        sweeper.needed = FormerFolders(store, lambda: s.metadata.image).needed
+    s.tasks.spawn(sweeper.run(), "sweep the bucket")
+    s.metrics.watch_tiering(
+        lambda: tiering.uploaded_bytes,
+        lambda: sum(led.part.waiting_bytes for led in tiering.led.values()),
+        lambda: sum(remote.size_bytes for remote in tiering.logs()),
+    )
+    s.tasks.spawn(_keep_claim(s, opened, store), "claim the prefix")
+    tiering.start()
+    return Remote(store, tiering)
+
+
+def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
+    keeper = None
+    tiering.keys_of = lambda partition: PartitionKeys(s.metadata, keeper, partition.topic_id, partition.index)
+    if (encryption := s.storage.encryption) is None:
+        return
+    from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+    from rivven.features.tiered_storage.reencryption import Resealer
+
+    def archive_of(partition: Partition) -> Archive:
+        era = s.metadata.image.of(RemoteFolders).era(partition.topic_id)
+        return Archive(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
+
+    keeper = RemoteKeyKeeper(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
+    rate = s.config.storage.encryption.reencrypt_bytes_per_second
+    resealer = Resealer(s.metadata, keeper, s.replicas.partitions_of, archive_of, rate)
+    encryption.copies.resealed = resealer.progress
+    s.tasks.spawn(keeper.follow(), "remote keys")
+    s.tasks.spawn(resealer.run(), "re-encryption of pieces")
+
+
+def _identity(s: Services) -> tuple[str, int]:
+    return s.metadata.image.cluster_id, s.metadata.image.of(Identifiers).generation
+
+
+async def _check_owner(s: Services, store: RemoteStore) -> None:
+    await store.check_owner(*_identity(s))
+    if store.superseded:
+        raise ForeignPrefix("another copy of this cluster uses the prefix")
+
+
+def _place_of(directory: Path) -> str:
+    """No two directories that exist at the same time share it. Without a boot id it is random."""
+    try:
+        boot, found = Path("/proc/sys/kernel/random/boot_id").read_text(), directory.stat()
+    except OSError:
+        return os.urandom(16).hex()
+    return sha256(repr((boot, str(directory.resolve()), found.st_dev, found.st_ino)).encode()).hexdigest()[
+        :32
+    ]
+
+
+async def _note_backup_off(s: Services, store: RemoteStore) -> None:
+    """A restore would take the last heartbeat of an earlier backup for the end of this cluster."""
+    key = objects.heartbeat_key(_identity(s)[1], s.metadata.node_id)
+    with suppress(Missing, Altered):
+        beat, _ = await objects.read_label(store.bucket, key, objects.WriterHeartbeat)
+        store.check_writable()
+        await store.put(key, [json.encode(replace(beat, turned_off=True))])
+        _log.warning("the backup is turned off, and what it has uploaded stays in the bucket and grows old")
+
+
+async def _keep_claim(s: Services, opened: OpenedBucket, store: RemoteStore) -> None:
+    noted = s.replicas.backs_up
+    while True:
+        try:
+            await store.claim(*_identity(s))
+            if not noted:
+                await _note_backup_off(s, store)
+                noted = True
+        except NotWritable:
+            await (asyncio.sleep(CLAIM_AGAIN_SECONDS) if opened.probe.passed else opened.probe.wait())
+        except BucketError:  # It is reported.
+            await asyncio.sleep(CLAIM_AGAIN_SECONDS)
+        else:
+            await asyncio.sleep(CLAIM_SECONDS)

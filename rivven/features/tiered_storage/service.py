@@ -1,0 +1,348 @@
+"""Drives the remote parts of the partitions that this node leads: takes them over, uploads and expires.
+
+A partition has a task only while it has work. A bucket that is down therefore holds up nothing but those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from uuid import UUID
+
+from rivven.cluster.partition import Partition
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.tiering.part import RemotePart
+from rivven.cluster.tiering.replica_bootstrap import prepared
+from rivven.config.settings import LONG_MAX
+from rivven.core.tasks import Tasks
+from rivven.core.turns import pausing
+from rivven.errors import RivvenError
+from rivven.log.compaction.swap import load_first_dirty_offset
+from rivven.log.encryption.sealing import KeyUnavailable
+from rivven.log.epochs import LeaderEpochs
+from rivven.log.remote_start import RemoteStart
+from rivven.log.retention import retained_start
+from rivven.log.threads import on_worker
+from rivven.remote.archive import Archive
+from rivven.remote.bucket import BucketError
+from rivven.remote.head_writer import SWEEP_INTERVAL_MS, Fenced
+from rivven.remote.remote_log import RemoteLog
+from rivven.remote.sealing import NoKeys, PieceKeys
+from rivven.remote.store import NotWritable, RemoteStore
+
+TICK_SECONDS = 0.2
+PARTITIONS_PER_SECOND = 5_000
+"""With more partitions than a tick may look at, ticks are further apart."""
+RETRY_SECONDS, RETRY_SECONDS_MAX = 0.5, 10.0
+WAITED_TRIES = 4
+"""A shorter wait needs no line in the log."""
+KEY_TRIES = 6
+"""The replicas have had several seconds to get a new key."""
+KEYS = " (keys)"
+FENCED_TRIES = 8
+"""A leader that is fenced this often has not merely been slow to hear of its successor."""
+
+_log = logging.getLogger("rivven.remote")
+
+
+class LedPart:
+    """One remote part in one leadership."""
+
+    __slots__ = (
+        "compacted_end",
+        "failures",
+        "flushed_ms",
+        "part",
+        "partition",
+        "problem",
+        "remote",
+        "retry_at",
+        "unwritable",
+        "working",
+    )
+
+    def __init__(self, partition: Partition, part: RemotePart, remote: RemoteLog) -> None:
+        self.partition = partition
+        self.part = part
+        self.remote = remote
+        self.working = False
+        self.compacted_end = 0
+        """Unless it is 0, compaction has got this far while the backup was off. The bucket may then have
+        records whose tombstones it will never get."""
+        self.failures = 0
+        self.unwritable = False
+        """Nothing is tried until this node may write to the bucket."""
+        self.retry_at = 0.0
+        self.problem = ""
+        """Why the last attempt has failed."""
+        self.flushed_ms = 0
+        """With a backup: everything that was stable at this time is in the bucket. It is 0 at first."""
+
+
+class Tiering:
+    """Belongs to the event loop. `use_folder` notes a topic's folder in the metadata, and returns its era."""
+
+    def __init__(
+        self,
+        replicas: Replicas,
+        store: RemoteStore,
+        node_id: int,
+        use_folder: Callable[[UUID], Awaitable[int]],
+        tasks: Tasks,
+    ) -> None:
+        self._replicas = replicas
+        self._store = store
+        self._clock = store.clock
+        self._node_id = node_id
+        self._use_folder = use_folder
+        self._tasks = tasks
+        self.led: dict[Partition, LedPart] = {}
+        self.uploaded_bytes = 0
+        self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
+        self.flush_ms: int | None = None
+        """With a backup: how often pieces that are not full are uploaded."""
+        self._stop_ms = 0
+        """When the node's stop last asked for a flush. It is 0 before the stop."""
+
+    def start(self) -> None:
+        self._replicas.on_role.append(self._review)
+        self._tasks.spawn(self._run(), "drive remote storage")
+
+    def logs(self) -> Iterator[RemoteLog]:
+        """The remote parts that this node leads and has read."""
+        return (led.remote for led in self.led.values() if led.part.log is led.remote)
+
+    async def flush_for_stop(self) -> None:
+        """Return when the led partitions have uploaded what is stable now. The caller sets a time limit.
+
+        From now on, a partition that this node hands over to nobody goes on uploading.
+        """
+        self._stop_ms = self._clock.now_ms() + 1
+        for led in self.led.values():
+            led.retry_at = 0.0
+        # A node that has just started is not writable yet, and has no fault.
+        while self._store.writable or not self._store.faults.open:
+            waiting = [led for led in self.led.values() if led.flushed_ms < self._stop_ms and _behind(led)]
+            if not waiting:
+                return
+            async for led in pausing(waiting, 256):
+                self._review(led.partition)
+            await asyncio.sleep(TICK_SECONDS / 4)
+
+    async def _run(self) -> None:
+        while True:
+            partitions = list(self._replicas.with_remote | self.led)
+            async for partition in pausing(partitions, 256):
+                self._review(partition)
+            await asyncio.sleep(max(TICK_SECONDS, len(partitions) / PARTITIONS_PER_SECOND))
+
+    # -- leaderships -----------------------------------------------------------------------------------------
+
+    def _review(self, partition: Partition) -> None:
+        led, part = self.led.get(partition), partition.remote
+        if led is not None and not self._is_current(led):
+            led.part.let_go()
+            led.remote.close()
+            del self.led[partition]
+            led = None
+        if led is None and part is not None and self._is_elected(partition):
+            keys, epoch = self.keys_of(partition), partition.leader_epoch
+            remote = RemoteLog(self._store, partition.log, epoch, lambda: part.saved_start, keys, part.era)
+            led = self.led[partition] = LedPart(partition, part, remote)
+        if led is not None and not led.working and led.retry_at <= self._clock.monotonic() and self._due(led):
+            led.working = True
+            self._tasks.spawn(self._work(led), f"remote part of {partition.topic_name}-{partition.index}")
+
+    def _is_elected(self, partition: Partition) -> bool:
+        return partition.online and partition.elected(self._node_id)
+
+    def _is_current(self, led: LedPart) -> bool:
+        partition, remote = led.partition, led.remote
+        same = partition.remote is led.part and partition.log is remote.log
+        if self._stop_ms and partition.row is not None and partition.row.leader < 0:
+            return same and partition.online  # Its log is cut only once there is a leader to follow.
+        return same and partition.leader_epoch == remote.epoch and self._is_elected(partition)
+
+    def _check_current(self, led: LedPart) -> None:
+        if led.remote.closed or not self._is_current(led):
+            raise Fenced("this node does not lead the partition")
+
+    def _due(self, led: LedPart) -> bool:
+        part, remote = led.part, led.remote
+        if led.unwritable and not self._store.writable:
+            return False
+        if part.log is None or not remote.taken or part.retention_due or remote.start > part.saved_start:
+            return True
+        try:
+            return _copies(led) and (self._flush_due(led) or remote.due())
+        except RivvenError:  # The log has reported that it cannot be opened.
+            return False
+
+    def _flush_due(self, led: LedPart) -> bool:
+        if led.flushed_ms < self._stop_ms:
+            return True
+        return self.flush_ms is not None and abs(self._clock.now_ms() - led.flushed_ms) >= self.flush_ms
+
+    # -- work ------------------------------------------------------------------------------------------------
+
+    async def _work(self, led: LedPart) -> None:
+        try:
+            if led.part.log is None or not led.remote.taken:
+                await self._take_over(led)
+            if led.part.log is not None:
+                await self._keep_up(led)
+        except Exception as error:  # noqa: BLE001 - whatever has failed, it is tried again
+            self._failed(led, error)
+        else:
+            led.failures, led.problem = 0, ""
+            self._store.faults.clear(led.remote.folder + KEYS)
+        finally:
+            led.working = False
+
+    def _failed(self, led: LedPart, error: Exception) -> None:
+        if not self._is_current(led):
+            return
+        led.remote.log.tell_progress()  # The followers may have to stop deleting.
+        led.unwritable = isinstance(error, NotWritable)
+        led.failures = 0 if led.unwritable else led.failures + 1
+        pause = min(RETRY_SECONDS * led.failures, RETRY_SECONDS_MAX)
+        led.retry_at, led.problem = self._clock.monotonic() + pause, str(error)
+        if not isinstance(error, RivvenError):
+            _log.error("the remote part of %s has failed", led.partition, exc_info=error)
+        elif isinstance(error, Fenced):
+            if led.failures == FENCED_TRIES and led.remote.folder not in self._store.faults.open:
+                self._store.faults.report(led.remote.folder, "conflict", "a later leader has the manifest")
+        elif isinstance(error, KeyUnavailable):
+            if led.failures >= KEY_TRIES:
+                self._store.faults.report(
+                    led.remote.folder + KEYS, "waits_for_key", f"{led.partition}: {error}"
+                )
+        elif not isinstance(error, BucketError) and led.failures == WAITED_TRIES:
+            _log.warning("uploads of %s wait: %s", led.partition, error)
+
+    async def _take_over(self, led: LedPart) -> None:
+        partition, part, remote = led.partition, led.part, led.remote
+        if await self._use_folder(partition.topic_id) != part.era:
+            raise Fenced("the remote part of the topic was given up")
+        self._check_current(led)
+        part.writer = remote
+        try:
+            await remote.take_over()
+        except NotWritable:
+            self._check_current(led)
+            if partition.leads and remote.head.counter and remote.fits():
+                part.log = remote  # What is there can be read.
+            raise
+        self._check_current(led)
+        if not remote.fits() and partition.waits_for_head:
+            await self._begin_anew(led)
+            return
+        overthrown = partition.row is not None and partition.row.unclean_epoch > remote.epoch_for(
+            remote.end - 1
+        )
+        if overthrown and not part.two_tiers and partition.log.config.compacted:
+            await remote.cut_back()  # A compacted log must be whole on the disk, so there the disk wins.
+            self._check_current(led)
+        if not remote.fits():
+            part.log = None
+            await remote.advance_start(remote.start)  # It reports the fault, and raises.
+            return
+        if partition.log.config.compacted and not part.two_tiers and remote.start < remote.end:
+            context = partition.log.context
+            load = partial(load_first_dirty_offset, context.files, partition.log.path)
+            compacted_end = await on_worker(context.threads, context.readers, load)
+            self._check_current(led)
+            led.compacted_end = compacted_end if compacted_end > remote.end else 0
+        part.log, part.checked_epoch = remote, remote.epoch
+        partition.log.tell_progress()
+        if self._replicas.review is not None:
+            self._replicas.review(partition)
+
+    async def _begin_anew(self, led: LedPart) -> None:
+        """The bucket has records that were committed, so it wins over a replica that was not in sync."""
+        partition, remote = led.partition, led.remote
+        _log.warning(
+            "%s begins anew at offset %d, where its remote part ends; its log had %d..%d",
+            partition,
+            remote.end,
+            partition.local_start_offset,
+            partition.log_end_offset,
+        )
+        with partition.held():
+            await begin_at_remote_end(self._replicas, partition, led.part, remote)
+        self._review(partition)
+
+    async def _keep_up(self, led: LedPart) -> None:
+        part, remote, log = led.part, led.remote, led.remote.log
+        began_ms, flush = self._clock.now_ms(), self._flush_due(led)
+        goal = 0
+        if flush and remote.end < log.log_end_offset:
+            log.usable()
+            goal = led.partition.last_stable_offset
+        while True:
+            if part.retention_due:
+                await self._expire(led)
+            await self._follow_head(led)
+            if not _copies(led) or not await self._upload(led, flush=remote.end < goal):
+                break
+        if 0 < led.compacted_end <= remote.end and await remote.replace_from_log():
+            led.compacted_end = 0
+        if flush and remote.start < part.saved_start:  # Or a restore would bring deleted records back.
+            await remote.advance_start(part.saved_start)
+        if flush and remote.end >= goal:
+            led.flushed_ms = began_ms
+
+    async def _upload(self, led: LedPart, *, flush: bool) -> bool:
+        remote = led.remote
+        size, end = remote.size_bytes, remote.end
+        uploaded = await remote.upload(flush)
+        self.uploaded_bytes += max(0, remote.size_bytes - size)
+        if uploaded or remote.end != end:  # A write of the head that got no answer may have landed.
+            remote.log.tell_progress()  # The followers are told the new end.
+        return uploaded
+
+    async def _follow_head(self, led: LedPart) -> None:
+        self._check_current(led)
+        start = min(led.remote.start, led.remote.log.committed_end)
+        if start > led.part.saved_start:
+            await led.part.follow_start(start)
+
+    async def _expire(self, led: LedPart) -> None:
+        remote, log, now_ms = led.remote, led.remote.log, self._clock.now_ms()
+        led.part.retention_due = False  # After a failure, uploads go on until the next pass.
+        await remote.expire()
+        # What is not uploaded expires as on any disk.
+        if log.config.deletes and not _copies(led) and remote.start >= remote.end:
+            await remote.advance_start(await retained_start(log, now_ms, LONG_MAX))
+        await self._follow_head(led)
+        daily = now_ms - remote.head.swept_ms >= SWEEP_INTERVAL_MS
+        if daily and log.config.compacted and not led.part.two_tiers and remote.size_bytes > log.size_bytes:
+            await remote.replace_from_log()
+        with suppress(BucketError):  # It is reported, and a right to delete is not needed for uploads.
+            await remote.tidy()
+
+
+def _copies(led: LedPart) -> bool:
+    config = led.remote.log.config
+    return not (config.remote_storage_enable and config.remote_log_copy_disable)
+
+
+def _behind(led: LedPart) -> bool:
+    part = led.part
+    if not _copies(led):
+        return False
+    return max(part.end, part.start) < led.partition.high_watermark or led.remote.start < part.saved_start
+
+
+async def begin_at_remote_end(
+    replicas: Replicas, partition: Partition, part: RemotePart, archive: Archive
+) -> None:
+    """Give a replica that serves nobody an empty log behind the remote part. Raises KAFKA_STORAGE_ERROR.
+
+    It knows no producer then. Every transaction with a record in the bucket has ended.
+    """
+    prepare = prepared(RemoteStart(archive.start, part.era), archive.end, None)
+    await replicas.renew(partition, archive.end, LeaderEpochs(archive.head.epochs), prepare)

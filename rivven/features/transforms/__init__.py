@@ -1,0 +1,1 @@
+"""The broker's side of transforms: deployments, Wasm modules and their permissions."""

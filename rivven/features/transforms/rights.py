@@ -1,0 +1,142 @@
+"""Says what a transform may do: what its deployer may do at this moment, within the deployment (ADR 0028).
+
+A runner gets an API token that the deployer owns, so the usual rules decide about each request. Its scope is
+the deployment's topics, group and transactional ids, as far as the deployer's token has them. Its origin
+names the deployment, and `TransformRights.judge` is asked at each login and each recheck of sessions.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+
+from msgspec import Struct, json
+
+from rivven.api.realms import Realm
+from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.token_records import Token
+from rivven.cluster.metadata.tokens import SCOPE_ENTRIES_MAX
+from rivven.cluster.metadata.transforms import Deployed, Deployment, Transforms, module_refusal
+from rivven.core.actions import Grant, Pattern
+from rivven.identity.authenticator import TRANSFORM, Credential
+from rivven.identity.services import AuthenticationServices
+from rivven.identity.token_service import TokenService
+from rivven.rights.authorizer import Action, Subject
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.narrowing import common, rights_of, rights_of_scope, scope_of
+from rivven.rights.roles import RoleDirectory
+from rivven.rules.rule import MaskField
+from rivven.types import WILDCARD, Operation, PatternType, Principal, ResourceType
+
+
+def group_of(name: str) -> str:
+    """A transform's name has no dot, so the ids that begin with this and a dot are its own."""
+    return f"transform.{name}"
+
+
+def needs_of(deployment: Deployment) -> Iterator[Grant]:
+    """The rights without which a deployment cannot run."""
+    group, literal = group_of(deployment.name), PatternType.LITERAL
+    yield Grant(Operation.READ, Pattern(ResourceType.TOPIC, deployment.input, literal))
+    for topic in filter(None, (*deployment.outputs, deployment.dead_letter)):
+        yield Grant(Operation.WRITE, Pattern(ResourceType.TOPIC, topic, literal))
+    yield Grant(Operation.READ, Pattern(ResourceType.GROUP, group, literal))
+    yield Grant(Operation.WRITE, Pattern(ResourceType.TRANSACTIONAL_ID, f"{group}.", PatternType.PREFIXED))
+
+
+class TransformRights(Struct, frozen=True):
+    """The parts of the root, or of one namespace. All names are local."""
+
+    realm: str
+    metadata: MetadataService
+    chain: AuthorizerChain
+    roles: RoleDirectory
+    tokens: TokenService
+    authentication: AuthenticationServices
+
+    @classmethod
+    def of(cls, realm: Realm) -> TransformRights:
+        return cls(realm.name, realm.metadata, realm.chain, realm.roles, realm.tokens, realm.authentication)
+
+    @property
+    def transforms(self) -> Transforms:
+        return self.metadata.image.of(Transforms)
+
+    def scope(self, deployment: Deployment, ceiling: tuple[str, ...] | None) -> tuple[str, ...]:
+        unmask = Grant(Operation.UNMASK, Pattern(ResourceType.RULE, WILDCARD, PatternType.LITERAL))
+        wanted = rights_of((*needs_of(deployment), unmask), implied=True)
+        if ceiling is not None:
+            wanted = common(wanted, rights_of_scope(ceiling, self.roles))
+        # If there are too many entries, some rules stay masked.
+        return tuple(sorted(scope_of(wanted), key=lambda each: each.startswith("rule:")))[:SCOPE_ENTRIES_MAX]
+
+    def token_of(self, deployed: Deployed) -> Token | str:
+        """The token that a deployment depends on, or why its deployer cannot act."""
+        token, logins = self.tokens.find(deployed.token_id), self.authentication.tokens
+        if token is None or logins is None:
+            return "the deployer's API token is gone"
+        credential = Credential("token", token.token_id, token.version)
+        if problem := logins.no_longer_valid(credential, (), self.tokens.now_ms()):
+            return f"{token.owner} cannot act: {problem}"
+        if not token.local_owner and self.authentication.users.find(token.owner.name) is not None:
+            # A runner's token would get that user's groups, which the deployer's token does not have.
+            return f"{token.owner} cannot act: the name became a local user's"
+        return (
+            token if self.scope(deployed.deployment, token.scope) else "the deployer's token allows nothing"
+        )
+
+    def problem(self, deployed: Deployed) -> str:
+        """Why a deployment may not run now. The text is empty if it may."""
+        token = self.token_of(deployed)
+        return module_refusal(deployed, self.metadata.image) or (token if isinstance(token, str) else "")
+
+    def origin(self, name: str, runner: str) -> Credential | str:
+        """What a runner's token must name as its origin to count now, or why none counts.
+
+        A role in the scope of the deployer's token can shrink, so the origin has a digest of the scope.
+        """
+        transform = self.transforms.by_name.get(name)
+        if transform is None or transform.state == "stopped":
+            return "it was deleted or has stopped"
+        token, deployment = self.token_of(transform.current), transform.current.deployment
+        if isinstance(token, str):
+            return token
+        serial = f"{deployment.serial}/{_digest(self.scope(deployment, token.scope))}"
+        made = Credential(TRANSFORM, name, issuer=self.realm, subject=runner, serial=serial)
+        return module_refusal(transform.current, self.metadata.image) or made
+
+    def judge(self, origin: Credential) -> str | None:
+        wanted = self.origin(origin.id, origin.subject)
+        if isinstance(wanted, str):
+            return wanted
+        return None if wanted.serial == origin.serial else "its deployment or its scope has changed"
+
+    def masks(self, topic: str) -> dict[str, str]:
+        """The names of a topic's masks on read, by digest. A rule that is edited gets another digest."""
+        image = self.metadata.image
+        rules, namespace = image.of(DataRules).covering(topic), image.realms.namespaces.get(self.realm)
+        if found := image.topics.get((namespace.prefix if namespace else "") + topic):
+            rules = joined(rules, image.of(Inheritances).of(found.topic_id).rules)
+        masks = (each for each in rules if isinstance(each.config, MaskField) and each.config.when == "read")
+        return {_digest(rule): rule.name for rule in masks}
+
+    def still_masked(self, deployed: Deployed, runner: Subject) -> tuple[str, ...]:
+        """Those of `Deployed.masked` that hold for the transform now, on this runner's host."""
+        if not deployed.masked or isinstance(token := self.token_of(deployed), str):
+            return deployed.masked
+        user = self.authentication.users.find(token.owner.name) if token.local_owner else None
+        who = Principal(token.owner.kind, token.owner.name, self.realm)
+        groups = user.groups if user else ()
+        subject = Subject(who, runner.host, groups=groups, tls=runner.tls, scope=token.scope)
+        return tuple(
+            digest
+            for digest, name in self.masks(deployed.deployment.input).items()
+            if digest in deployed.masked
+            and not self.chain.decide(subject, Action(Operation.UNMASK, ResourceType.RULE, name)).allowed
+        )
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.encode(value)).hexdigest()[:32]

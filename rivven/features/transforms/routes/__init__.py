@@ -1,0 +1,1 @@
+"""The Admin API's routes for transforms and Wasm modules."""

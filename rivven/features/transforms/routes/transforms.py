@@ -1,0 +1,83 @@
+"""The routes of transforms, for deployers and for runners. `http/transforms` serves them once one is used."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from rivven.api.rules import Filter, Permission, Reach
+from rivven.audit.events import Fact
+from rivven.features.transforms.routes.models import (
+    AboutDeployment,
+    DeploymentRequest,
+    FromRunner,
+    RunnerAssignments,
+    RunnerLogs,
+    RunnerReport,
+    TransformCredential,
+    TransformInfo,
+    TransformLogs,
+)
+from rivven.http.admin.pages import Listing, PageQuery
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.types import Operation
+
+if TYPE_CHECKING:
+    from rivven.features.transforms.service import TransformDesk
+
+
+def _facts(call: AdminRequest) -> dict[str, Fact]:
+    return {**(call.body.model_dump(exclude_none=True) if call.body else {}), **call.outcome}
+
+
+def routes(services: AdminServices) -> list[Route]:
+    def desk() -> TransformDesk:
+        from rivven.features.transforms.service import TransformDesk
+
+        return TransformDesk(services, *services.relays())
+
+    row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
+    one, see = "/v1/transforms/{name}", Filter("describe on the cluster, or on the group transform.NAME")
+    manage = Filter("alter on the cluster, or alter-configs on the group transform.NAME")
+    audited = partial(row, audited="transform_change", target="transform:{name}", facts=_facts)
+    run = Permission(Operation.CLUSTER_ACTION)
+    asking = partial(row, "POST", permission=run, only_asks=True, facts=lambda _call: {})
+    return [
+        row(
+            "GET", "/v1/transforms", permission=see, handler=lambda call: desk().listing(call),
+            summary="Transforms, with state and lag", response=Listing[TransformInfo], query=PageQuery,
+        ),
+        audited(
+            "PUT", one, permission=manage, handler=lambda call: desk().deploy(call), revokes=True,
+            summary="Deploy a transform, which then has at most your rights",
+            request=DeploymentRequest, response=TransformInfo,
+        ),
+        audited(
+            "DELETE", one, permission=manage, handler=lambda call: desk().delete(call), revokes=True,
+            summary="Delete a transform; its sessions end", status=204,
+        ),
+        row(
+            "GET", f"{one}/logs", handler=lambda call: desk().logs(call), response=TransformLogs,
+            permission=Filter("read on the transform's input, with no more masks than its deployer has"),
+            summary="What a transform has printed",
+        ),
+        asking(
+            "/v1/transform-assignments", handler=lambda call: desk().assignments(call),
+            summary="For a runner: the signed deployments that are to run",
+            request=FromRunner, response=RunnerAssignments,
+        ),
+        audited(
+            "POST", f"{one}/credential", permission=run, handler=lambda call: desk().credential(call),
+            summary="For a runner: the token with which a deployment logs in",
+            request=AboutDeployment, response=TransformCredential,
+        ),
+        audited(
+            "POST", f"{one}/reports", permission=run, handler=lambda call: desk().report(call), status=204,
+            summary="For a runner: what became of a deployment", request=RunnerReport,
+        ),
+        asking(
+            f"{one}/logs", handler=lambda call: desk().keep_logs(call), status=204,
+            summary="For a runner: what a deployment has printed", request=RunnerLogs,
+        ),
+    ]  # fmt: skip

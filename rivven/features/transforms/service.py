@@ -1,0 +1,469 @@
+"""Serves the routes of `admin/transforms`. It is imported when the first of them is used.
+
+What a guest prints can hold what it has read. Such lines stay in the memory of the node that was sent them,
+and reach neither the metadata nor the audit trail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import deque
+from contextlib import suppress
+from typing import Any
+
+from msgspec import structs
+
+from rivven.api.audited import change_event
+from rivven.api.offsets import LATEST
+from rivven.audit.events import FAILURE
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.token_records import Token
+from rivven.cluster.metadata.tokens import LIFETIME_MAX_MS, RenewToken, Tokens
+from rivven.cluster.metadata.transforms import (
+    PLACEMENT_LEVEL,
+    DeleteTransform,
+    Deployed,
+    Deployment,
+    DeployTransform,
+    NarrowMasked,
+    ReportTransform,
+    Transform,
+    has_placement,
+    module_refusal,
+)
+from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
+from rivven.core.actions import pattern_text
+from rivven.core.turns import pausing
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.transforms.rights import TransformRights, group_of, needs_of
+from rivven.features.transforms.routes.models import (
+    LOG_LINES_MAX,
+    AssignedDeployment,
+    RunnerAssignments,
+    TransformCredential,
+    TransformInfo,
+    TransformLogLine,
+    TransformLogs,
+)
+from rivven.http.admin.pages import Listing, page
+from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.routes import AdminRequest, denied
+from rivven.http.admin.services import AdminServices
+from rivven.http.console.consumers import Consumers
+from rivven.http.relay.kafka import Kafka, places_of
+from rivven.http.relay.nodes import ConsoleNodes, ReadPrinted
+from rivven.identity.authenticator import TRANSFORM
+from rivven.identity.token_service import TokenTerms
+from rivven.identity.token_text import TOKEN_USER
+from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
+
+CREDENTIAL_MS = 600_000
+"""How long a transform's token outlives the last question of its runner, at most."""
+
+LOGS_MAX = 200
+"""Transforms whose lines a node keeps. The one that has been silent for longest goes first."""
+
+LEADER_TRIES, LEADER_PAUSE_S = 20, 0.25
+"""How long `--start latest` waits for the leaders of the input, which may have just been created."""
+
+_READ_COMMITTED = 1
+
+_OF_ONE_RUNNER = ("signature", "module", "start")
+"""If a deployment has committed before, these failures are that runner's, and stop no other."""
+
+_REASONS = {
+    "": "the runner gave no reason",
+    "signature": "a runner has refused a signature",
+    "module": "a runner has refused the module",
+    "start": "the module did not start",
+    "trap": "the module trapped",
+    "fuel": "the module ran out of fuel",
+    "memory": "the module ran out of memory",
+    "output": "the module wrote too much output",
+    "time": "the module ran out of time",
+    "exit": "the module exited",
+    "record": "a record was refused",
+    "withheld": "a rule on data has withheld an input",
+    "rights": "the deployer lacks a right",
+    "transaction": "a transaction failed",
+    "crash": "the transform's process crashed",
+}
+
+
+class TransformDesk:
+    def __init__(self, services: AdminServices, kafka: Kafka, nodes: ConsoleNodes) -> None:
+        self._services, self._consumers, self._nodes = services, Consumers(kafka), nodes
+        self._kafka = kafka
+
+    def _rights(self, call: AdminRequest) -> TransformRights:
+        if call.realm is not None:
+            return TransformRights.of(call.realm)
+        s = self._services
+        return TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication)
+
+    # -- for deployers ---------------------------------------------------------------------------------------
+
+    async def listing(self, call: AdminRequest) -> Listing[TransformInfo]:
+        rights, everything = self._rights(call), call.access.probe_cluster(Operation.DESCRIBE)
+        seen = [each for each in rights.transforms.by_name.values() if everything or _sees(call, each.name)]
+        found = page(seen, lambda each: each.name, lambda each: _shown(each, rights), call.query)
+        with suppress(RivvenError):
+            await self._add_lags(call, [each for each in found.items if _sees(call, each.name)])
+        return found
+
+    async def _add_lags(self, call: AdminRequest, rows: list[TransformInfo]) -> None:
+        topics, transforms = self._services.metadata.image.topics, self._rights(call).transforms
+        groups = {group_of(row.name): row for row in rows}
+        wanted = {}
+        for group, offsets in (await self._consumers.committed(call, groups)).items():
+            row = groups[group]
+            topic = topics.get(_stored(call, row.input))
+            places = [(row.input, index) for index in range(topic.partitions if topic else 0)]
+            transform = transforms.by_name.get(row.name)
+            if topic is None or transform is None:
+                continue
+            deployment = transform.current.deployment
+            if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(places):
+                offsets = dict(zip(places, deployment.start_offsets, strict=False))
+            if row.start == "earliest" or deployment.input_id or all(at in offsets for at in places):
+                wanted[group] = {at: offsets.get(at, 0) for at in places}
+        for group, lags in (await self._consumers.lags(call, wanted))[0].items():
+            groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
+
+    async def deploy(self, call: AdminRequest) -> TransformInfo:
+        rights, name, asked = self._rights(call), _managed(call), call.body.model_dump()
+        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
+            raise Problem(422, "a transform's name is a letter or digit and up to 63 of A-Z a-z 0-9 _ -")
+        self._services.metadata.image.nodes.require_level(WASM_LEVEL, "transforms")
+        await self._services.wasm().catch_up()
+        module = rights.metadata.image.of(WasmModules).usable(asked["module"] or name, asked["version"] or 0)
+        asked |= {"module": module.name, "version": module.version, "outputs": tuple(asked["outputs"])}
+        upgraded = has_placement(self._services.metadata.image.nodes)
+        kept = rights.transforms.partitioner_of(name)
+        asked["partitioner"] = asked["partitioner"] or kept or ("murmur2" if upgraded else "crc32")
+        deployment = Deployment(
+            name=name, sha256=module.sha256, deployer=str(call.subject.principal), **asked
+        )
+        self._check(call, deployment)
+        if not upgraded and deployment.needs_placement_level:  # An older controller could not say why.
+            self._services.metadata.image.nodes.require_level(PLACEMENT_LEVEL, "transforms with murmur2")
+        if upgraded and deployment.start == "latest":
+            deployment = await self._starting_now(call, deployment, rights.transforms.by_name.get(name))
+        masks = rights.masks(deployment.input)
+        masked = tuple(key for key, rule in masks.items() if not _unmasks(call, rule))
+        made = call.identity.credential.kind != "token"
+        token_id = await self._new_token(call, rights, deployment) if made else call.identity.credential.id
+        # If the outcome is unknown, the deployment may need its token. Nobody has that token's secret.
+        before, after = await rights.metadata.submit(
+            DeployTransform(Deployed(deployment, token_id, made, masked))
+        )
+        await _revoke_unused(rights, before, after)
+        serial = after.current.deployment.serial
+        call.outcome = {
+            "serial": serial,
+            "module": module.name,
+            "version": module.version,
+            "sha256": module.sha256,
+        }
+        return _shown(after, rights)
+
+    async def _starting_now(
+        self, call: AdminRequest, deployment: Deployment, before: Transform | None
+    ) -> Deployment:
+        """The deployment with the ends of its input. If the transform has not run yet, it keeps its start."""
+        topic = self._kafka.topic(call, deployment.input)
+        deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), places_of(topic)
+        has_not_run = before is not None and not before.current.committed and before.fallback is None
+        if before and has_not_run and before.current.deployment.input_id == deployment.input_id:
+            return structs.replace(deployment, start_offsets=before.current.deployment.start_offsets)
+        for _ in range(LEADER_TRIES):
+            ends = await self._kafka.offsets(call, places, LATEST, _READ_COMMITTED)
+            if len(ends) == len(places):
+                return structs.replace(deployment, start_offsets=tuple(ends[at] for at in places))
+            await asyncio.sleep(LEADER_PAUSE_S)
+        reason = "the end of the input is unknown, because the leader of a partition does not answer"
+        raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
+
+    def _check(self, call: AdminRequest, deployment: Deployment) -> None:
+        if (deployment.on_error == "dead_letter") != (deployment.dead_letter is not None):
+            raise Problem(422, "on_error dead_letter and a dead-letter topic go together")
+        topics = [*filter(None, (deployment.input, *deployment.outputs, deployment.dead_letter))]
+        if len(set(topics)) < len(topics):
+            raise Problem(422, "the input, each output and the dead-letter topic must be different topics")
+        for operation, pattern in needs_of(deployment):
+            kind, name = pattern.resource_type, pattern.name
+            stored = _stored(call, name) if kind is ResourceType.TOPIC else call.stored(name)
+            if not call.access.allowed(operation, kind, stored):
+                lacking = f"{operation.name} on {pattern_text(*pattern)}"
+                raise Problem(403, f"a transform has its deployer's rights, and you lack {lacking}")
+        for topic in topics:
+            if _stored(call, topic) not in self._services.metadata.image.topics:
+                raise not_found(f"there is no topic {topic}; create it first")
+
+    async def _new_token(self, call: AdminRequest, rights: TransformRights, deployment: Deployment) -> str:
+        """A token that nobody can use, through which the deployment follows its deployer."""
+        who, credential, users = call.subject.principal, call.identity.credential, rights.authentication.users
+        anonymous = who == ANONYMOUS and self._services.insecure
+        if not anonymous and (credential.kind != "password" or users.find(who.name) is None):
+            raise Problem(
+                403,
+                "the broker cannot follow the rights of this login while you are away; "
+                "deploy with an API token, or with the password of a user of this cluster",
+            )
+        label, scope = f"transform {deployment.name}", rights.scope(deployment, call.subject.scope)
+        terms = TokenTerms(who, who, LIFETIME_MAX_MS, LIFETIME_MAX_MS, label, scope=scope)
+        token, _ = await rights.tokens.issue(terms)
+        if not anonymous and (users.no_longer_valid(credential, ()) or not token.local_owner):
+            await rights.tokens.revoke(token.token_id)  # The user was deleted or made anew meanwhile.
+            raise denied()
+        return token.token_id
+
+    async def delete(self, call: AdminRequest) -> None:
+        rights, name = self._rights(call), _managed(call)
+        rights.transforms.get(name)  # A controller of an older version could not say that there is none.
+        gone = await rights.metadata.submit(DeleteTransform(name))
+        self._nodes.printed.pop(_log_key(call, gone), None)
+        await _revoke_unused(rights, gone, None)
+
+    async def logs(self, call: AdminRequest) -> TransformLogs:
+        rights, name = self._rights(call), call.path["name"]
+        if not call.access.probe_cluster(Operation.DESCRIBE):
+            call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(group_of(name)))
+        transform = rights.transforms.get(name)
+        question = ReadPrinted(_log_key(call, transform))
+        nodes = sorted(self._services.metadata.image.nodes.alive | {self._nodes.node_id})
+        lines, missing = list[Any](), []
+        for node in nodes:
+            try:
+                lines += await self._nodes.ask(node, question)
+            except RivvenError:
+                missing.append(node)
+        current = (transform.current.deployment.input, transform.current.masked)
+        views = {current, *((topic, tuple(masked)) for *_, topic, masked in lines)}
+        readable = {view for view in views if _reads_as_well(call, rights, *view)}
+        if current not in readable:
+            raise Problem(
+                403, "logs can hold records, so you must be able to read the input as the deployer can"
+            )
+        items = [
+            TransformLogLine(at_ms=at_ms, serial=serial, runner=runner, text=text)
+            for at_ms, serial, runner, text, topic, masked in sorted(lines, key=lambda line: line[0])
+            if (topic, tuple(masked)) in readable
+        ]
+        return TransformLogs(items=items, withheld=len(lines) - len(items), missing_nodes=missing)
+
+    # -- for runners -----------------------------------------------------------------------------------------
+
+    async def assignments(self, call: AdminRequest) -> RunnerAssignments:
+        rights, items = self._rights(call), []
+        place = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
+        async for name in pausing(list(rights.transforms.by_name)):
+            with suppress(RivvenError):  # Without a controller, what runs goes on.
+                await self._look_after(call, rights, rights.transforms.get(name))
+            if not isinstance(rights.origin(name, ""), str):
+                claims = _claims(rights.transforms.get(name), rights) | place
+                statement = await self._services.wasm().sign("deployment", claims)
+                items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
+        return RunnerAssignments(items=items)
+
+    async def _look_after(self, call: AdminRequest, rights: TransformRights, transform: Transform) -> None:
+        """Record why a transform may not run, or renew this runner's token."""
+        current, serial = transform.current, transform.current.deployment.serial
+        if transform.state == "stopped":
+            return
+        if problem := rights.problem(current):
+            event = "failed" if module_refusal(current, rights.metadata.image) else "waiting"
+            if problem != transform.reason:
+                await self._record(
+                    call, rights, transform, ReportTransform(transform.name, serial, event, problem)
+                )
+            return
+        await _masked(call, rights, transform)
+        origin = rights.origin(transform.name, call.body.runner)
+        for token in _tokens_of_runner(call, rights, current):
+            assert token.origin is not None
+            if isinstance(origin, str) or token.origin.serial != origin.serial:
+                await rights.tokens.revoke(token.token_id)
+            elif token.expires_at_ms < min(call.now_ms + CREDENTIAL_MS // 2, token.max_expires_at_ms):
+                await _of_users(call, rights).submit(
+                    RenewToken(token.secret.digest, token.owner, CREDENTIAL_MS)
+                )
+
+    async def credential(self, call: AdminRequest) -> TransformCredential:
+        rights, name = self._rights(call), call.path["name"]
+        current = rights.transforms.get(name).current
+        origin, own = rights.origin(name, call.body.runner), rights.token_of(current)
+        if isinstance(origin, str) or isinstance(own, str) or call.body.serial != current.deployment.serial:
+            why = origin if isinstance(origin, str) else "it has another serial number"
+            raise Problem(409, f"this deployment may not run: {why}")
+        terms = TokenTerms(
+            owner=own.owner,
+            creator=call.subject.principal,
+            lifetime_ms=max(1, min(own.expires_at_ms - call.now_ms, LIFETIME_MAX_MS)),
+            validity_ms=CREDENTIAL_MS,
+            label=f"transform {name[:48]} on {call.body.runner}",
+            scope=rights.scope(current.deployment, own.scope),
+            allowed_cidrs=own.allowed_cidrs,
+            made_with=origin,
+        )
+        for earlier in _tokens_of_runner(call, rights, current):
+            await rights.tokens.revoke(earlier.token_id)
+        token, new = await rights.tokens.issue(terms)
+        if self._services.membership is not None:
+            await self._services.membership.unheard()  # The token may go to any node at once.
+        call.outcome = {"operation": "credential", "token_id": token.token_id, "deployer": str(own.owner)}
+        return TransformCredential(
+            token_id=token.token_id,
+            token=new.text,
+            kafka_user=TOKEN_USER + token.token_id,
+            kafka_password=new.kafka_password,
+        )
+
+    async def report(self, call: AdminRequest) -> None:
+        rights, body = self._rights(call), call.body
+        transform, event = rights.transforms.get(call.path["name"]), body.event
+        # A runner that reports a regression has not heard that a record has succeeded on another runner.
+        of_one_runner = body.regression or body.reason in _OF_ONE_RUNNER
+        if event == "failed" and transform.current.committed and of_one_runner:
+            event = "waiting"
+        where = [
+            f"{word} {at}" for word in ("partition", "offset") if (at := getattr(body, word)) is not None
+        ]
+        reason = _REASONS[body.reason] + (f" at {', '.join(where)}" if where else "")
+        if event != "dead_letter":
+            await self._record(
+                call, rights, transform, ReportTransform(transform.name, body.serial, event, reason)
+            )
+
+    async def _record(
+        self, call: AdminRequest, rights: TransformRights, before: Transform, report: ReportTransform
+    ) -> None:
+        """A wait, stop or rollback gets one audit event, however many runners report it."""
+        usable = before.fallback is not None and not rights.problem(before.fallback)
+        after = await rights.metadata.submit(structs.replace(report, may_roll_back=usable))
+        if after is None or after.state == "running":
+            return
+        action = "rollback" if after.current.deployment.serial != report.serial else after.state
+        details: dict[str, Any] = {"serial": report.serial, "deployer": before.current.deployment.deployer}
+        details |= {"restores": after.current.restores} if action == "rollback" else {}
+        what = ("transform_change", action, f"transform:{before.name}", FAILURE, report.reason)
+        self._services.audit.trail.event(change_event(call.subject, call.request_id, *what, details))
+        await _revoke_unused(rights, before, after)
+
+    async def keep_logs(self, call: AdminRequest) -> None:
+        rights, body, kept = self._rights(call), call.body, self._nodes.printed
+        transform = rights.transforms.get(call.path["name"])
+        if body.serial != transform.current.deployment.serial:
+            return
+        view = (transform.current.deployment.input, await _masked(call, rights, transform))
+        key = _log_key(call, transform)
+        lines = kept[key] = kept.pop(key, deque(maxlen=LOG_LINES_MAX))
+        lines.extend((call.now_ms, body.serial, body.runner, text, *view) for text in body.lines)
+        if len(kept) > LOGS_MAX:
+            del kept[next(iter(kept))]
+
+
+def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
+    """What a runner is told about the current deployment."""
+    current, back, group = transform.current, transform.fallback, group_of(transform.name)
+    deployment = current.deployment
+    claims = structs.asdict(deployment) | {"group": group, "transactional_id_prefix": f"{group}."}
+    if current.committed and not deployment.input_id:
+        claims["start"] = "earliest"  # It has started. If its offsets are gone, its input was created anew.
+    if deployment.needs_placement_level:
+        claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
+    on_trial = deployment.dead_letter and not current.committed and not current.restores
+    if on_trial and back is not None and not module_refusal(back, rights.metadata.image):
+        claims["previous"] = structs.asdict(back.deployment)
+    return claims
+
+
+def _stored(call: AdminRequest, topic: str) -> str:
+    return topic if call.translation is None else call.translation.stored_topic(topic)
+
+
+def _sees(call: AdminRequest, name: str) -> bool:
+    return call.access.sees(Operation.DESCRIBE, ResourceType.GROUP, call.stored(group_of(name)))
+
+
+def _unmasks(call: AdminRequest, rule: str) -> bool:
+    return call.access.sees(Operation.UNMASK, ResourceType.RULE, rule)
+
+
+def _managed(call: AdminRequest) -> str:
+    """The name in the path, if the caller may deploy and delete that transform."""
+    name = call.path["name"]
+    if not call.access.probe_cluster(Operation.ALTER):
+        call.require(Operation.ALTER_CONFIGS, ResourceType.GROUP, call.stored(group_of(name)))
+    return name
+
+
+def _reads_as_well(call: AdminRequest, rights: TransformRights, topic: str, masked: tuple[str, ...]) -> bool:
+    lifted = (rule for digest, rule in rights.masks(topic).items() if digest not in masked)
+    return call.access.allowed(Operation.READ, ResourceType.TOPIC, _stored(call, topic)) and all(
+        call.access.allowed(Operation.UNMASK, ResourceType.RULE, rule) for rule in lifted
+    )
+
+
+async def _masked(call: AdminRequest, rights: TransformRights, transform: Transform) -> tuple[str, ...]:
+    """A guest remembers what it has read, so a mask that was lifted once stays lifted for its logs."""
+    masked = rights.still_masked(transform.current, call.subject)
+    if len(masked) < len(transform.current.masked):
+        await rights.metadata.submit(
+            NarrowMasked(transform.name, transform.current.deployment.serial, masked)
+        )
+    return masked
+
+
+def _log_key(call: AdminRequest, transform: Transform) -> str:
+    return f"{call.realm.number if call.realm else 0}/{transform.first_serial}"
+
+
+def _of_users(call: AdminRequest, rights: TransformRights) -> MetadataService:
+    return rights.metadata if call.realm is None else call.realm.tenant.metadata
+
+
+def _tokens_of_runner(call: AdminRequest, rights: TransformRights, deployed: Deployed) -> list[Token]:
+    """The valid tokens that the caller was given for this transform."""
+    wanted = (
+        TRANSFORM,
+        rights.realm,
+        deployed.deployment.name,
+        call.body.runner,
+        call.subject.principal.plain,
+    )
+    owner = Principal.parse(deployed.deployment.deployer)
+    return [
+        token
+        for token in _of_users(call, rights).image.of(Tokens).of_owner(owner)
+        if (origin := token.origin) is not None
+        and (origin.kind, origin.issuer, origin.id, origin.subject, token.creator) == wanted
+        and token.state(call.now_ms) == "active"
+    ]
+
+
+async def _revoke_unused(rights: TransformRights, before: Transform | None, after: Transform | None) -> None:
+    """This only tidies up: nobody has the secrets of these tokens."""
+
+    def made_for(transform: Transform | None) -> set[str]:
+        both = (transform.current, transform.fallback) if transform else ()
+        return {each.token_id for each in both if each and each.made_token}
+
+    for token_id in made_for(before) - made_for(after):
+        with suppress(RivvenError):
+            await rights.tokens.revoke(token_id)
+
+
+def _shown(transform: Transform, rights: TransformRights) -> TransformInfo:
+    current, state, reason = transform.current, transform.state, transform.reason
+    if state != "stopped" and (problem := rights.problem(current)):
+        state, reason = "stopped" if module_refusal(current, rights.metadata.image) else "waiting", problem
+    return TransformInfo(
+        **structs.asdict(current.deployment),
+        state=state,
+        reason="; ".join(filter(None, (reason, transform.rollback))),
+        changed_at_ms=transform.changed_ms,
+        restores=current.restores or None,
+        lag=None,
+    )

@@ -1,0 +1,88 @@
+"""Routes with which `rivven apply` keeps in the cluster what each named set has made."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.cluster.metadata.ownership.labels import (
+    MARKS_LEVEL,
+    MARKS_PER_STEP_MAX,
+    Marks,
+    MarkState,
+    MarkStep,
+)
+from rivven.cluster.metadata.service import MetadataService
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.types import Operation
+
+MarkName = Annotated[str, Field(max_length=2_300, pattern=r"^[a-z]+:[a-z0-9/-]*:")]
+"""The longest is that of an ACL, with a principal and a resource of 1,024 characters each."""
+
+
+class MarkInfo(BaseModel):
+    """One thing that a set has made, or was about to make."""
+
+    name: str = Field(description="KIND:REALM:NAME, such as topic::orders.")
+    set: str
+    state: MarkState
+    revision: int = Field(description="That of the set. It rises with each step of an apply.")
+
+
+class MarkStepRequest(Input):
+    """One step of an apply."""
+
+    set: str = Field(pattern=r"^[A-Za-z0-9._-]{1,100}$")
+    after: int = Field(
+        ge=0, lt=2**62, description="Refuse unless the set is at this revision, or has no marks."
+    )
+    marks: dict[MarkName, MarkState] = Field(default={}, max_length=2 * MARKS_PER_STEP_MAX)
+    held: list[MarkName] = Field(
+        default=[], max_length=MARKS_PER_STEP_MAX, description="Refuse unless the set has made these."
+    )
+
+
+class MarkStepDone(BaseModel):
+    revision: int
+
+
+def routes(metadata: MetadataService) -> list[Route]:
+    async def listing(call: AdminRequest) -> Listing[MarkInfo]:
+        metadata.image.nodes.require_level(MARKS_LEVEL, "named sets")
+        marks = metadata.image.of(Marks)
+
+        def shown(name: str) -> MarkInfo:
+            own, state = marks.by_name[name]
+            return MarkInfo(name=name, set=own, state=state, revision=marks.revisions[own])
+
+        return page(marks.by_name, str, shown, call.query)
+
+    async def step(call: AdminRequest) -> MarkStepDone:
+        # A controller of an older version could not say why it refuses.
+        metadata.image.nodes.require_level(MARKS_LEVEL, "named sets")
+        body = call.body
+        command = MarkStep(body.set, body.after, body.marks, tuple(body.held))
+        return MarkStepDone(revision=await metadata.submit(command))
+
+    # Marks name topics and tenants, which Describe on the cluster does not show.
+    reach, alter = Reach.NAMESPACE, Permission(Operation.ALTER)
+    summary = "What the named sets of rivven apply have made"
+    return [
+        Route("GET", "/v1/marks", reach, alter, listing, summary, Listing[MarkInfo], query=PageQuery),
+        Route(
+            "POST",
+            "/v1/marks",
+            reach,
+            alter,
+            step,
+            "Note one step of rivven apply",
+            MarkStepDone,
+            MarkStepRequest,
+            audited="config_change",
+            names=lambda call: f"set:{call.body.set}",
+            facts=lambda call: {"marks": [f"{state} {name}" for name, state in call.body.marks.items()][:50]},
+        ),
+    ]

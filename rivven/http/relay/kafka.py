@@ -1,0 +1,198 @@
+"""A Kafka client without sockets. It sends a person's requests to the nodes that lead what they are about."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from rivven.api.listing import visible_names
+from rivven.api.names import Names
+from rivven.api.offsets import EARLIEST, LATEST
+from rivven.api.rules import Self_
+from rivven.cluster.metadata.partition_state import NO_LEADER
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topics import Topic
+from rivven.core.turns import this_turn
+from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.http.admin.routes import AdminRequest
+from rivven.http.console.logins import CLIENT_ID, logged_out
+from rivven.http.relay.nodes import NOT_RELAYED, VERSIONS, ConsoleNodes, KafkaCall
+from rivven.protocol import codec
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+
+RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
+
+PARTITIONS_PER_REQUEST = 500
+"""A request of this size is written in a millisecond."""
+
+Place = tuple[str, int]
+"""A topic and the index of a partition."""
+
+
+class Kafka:
+    """Belongs to the event loop."""
+
+    def __init__(self, nodes: ConsoleNodes, metadata: MetadataService) -> None:
+        self._nodes = nodes
+        self.metadata = metadata
+        self._muted_until: dict[Principal, float] = {}
+
+    async def send(self, call: AdminRequest, key: ApiKey, request: Any, node: int | None = None) -> Any:
+        """The response of a node, by default this one. Raises RivvenError if it cannot be reached."""
+        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, this_turn()
+        await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
+        if call.session is not None and call.session.ended:
+            raise logged_out()
+        version, client_id = VERSIONS[key], call.subject.client_id if call.session is None else CLIENT_ID
+        header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, client_id))
+        asked = KafkaCall(call.subject, call.request_id, header + codec.write_request(key, version, request))
+        try:
+            frame, throttle_ms = await self._nodes.ask(self._nodes.node_id if node is None else node, asked)
+        except RivvenError as error:
+            if error.message != NOT_RELAYED:
+                raise
+            reason = f"node {node} must be upgraded before the console can ask this of it"
+            raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION) from None
+        if throttle_ms:
+            now = loop.time()
+            self._muted_until = {other: end for other, end in self._muted_until.items() if end > now}
+            self._muted_until[who] = max(self._muted_until.get(who, 0), now + throttle_ms / 1000)
+        body = memoryview(frame)[4:]
+        _, position = codec.parse_response_header(key, version, body)
+        turn.again()
+        return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
+
+    def topic(self, call: AdminRequest, name: str) -> Topic:
+        """The topic under the caller's name. Only for callers who may know whether it exists."""
+        if (topic := self.metadata.image.topics.get(stored_topic(call, name))) is None:
+            raise UnknownTopicOrPartition("there is no such topic")
+        return replace(topic, name=name)
+
+    async def visible_topics(self, call: AdminRequest) -> list[Topic]:
+        """The topics that the caller may describe, under its names."""
+        names = Names(call.access, lambda: self.metadata.image, 0, call.translation)
+        topics = names.topics()
+        visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
+        return [
+            replace(topics[name], name=names.topic_name(name))
+            async for some in this_turn().slices(visible)
+            for name in some
+        ]
+
+    def leader(self, stored: str, index: int) -> int:
+        topic = self.metadata.image.topics.get(stored)
+        if topic is None or not 0 <= index < topic.partitions:
+            return NO_LEADER
+        return topic.rows[index].leader if topic.rows else self._nodes.node_id
+
+    async def offsets(
+        self, call: AdminRequest, places: Iterable[Place], timestamp: int, isolation: int = 0
+    ) -> dict[Place, int]:
+        """ListOffsets. Partitions that cannot be asked now are left out."""
+        found: dict[Place, int] = {}
+        kind = m.ListOffsetsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            request = kind(replica_id=-1, isolation_level=isolation)
+            for name, indexes in topics.items():
+                asked = [kind.ListOffsetsPartition(partition_index=i, timestamp=timestamp) for i in indexes]
+                request.topics.append(kind.ListOffsetsTopic(name=name, partitions=asked))
+            for topic in (await self.send(call, ApiKey.LIST_OFFSETS, request, node)).topics:
+                for entry in topic.partitions:
+                    if not entry.error_code:
+                        found[topic.name, entry.partition_index] = entry.offset
+
+        await self._ask_leaders(call, places, ask)
+        return found
+
+    async def targets(
+        self,
+        call: AdminRequest,
+        places: list[Place],
+        to: str,
+        value: int,
+        since: dict[Place, int] | None = None,
+    ) -> tuple[dict[Place, int], dict[Place, int]]:
+        """Each log's start, and its offset that is `earliest`, `latest`, at an `offset` or a `time`, or a
+        `shift` from `since`. That offset lies within the log. Raises RivvenError if a leader is away."""
+        starts = await self.offsets(call, places, EARLIEST)
+        found = ends = await self.offsets(call, starts, LATEST)
+        if to == "time":
+            found = await self.offsets(call, ends, max(value, 0))
+        if len(found) < len(places):
+            raise RivvenError("the leader of a partition does not answer", ErrorCode.BROKER_NOT_AVAILABLE)
+
+        def target(place: Place) -> int:
+            wanted = {
+                "earliest": 0,
+                "latest": ends[place],
+                "offset": value,
+                "time": found[place] if found[place] >= 0 else ends[place],
+                "shift": (since or {}).get(place, 0) + value,
+            }[to]
+            return min(max(wanted, starts[place]), ends[place])
+
+        return starts, {place: target(place) async for some in this_turn().slices(places) for place in some}
+
+    async def sizes(self, call: AdminRequest, places: Iterable[Place]) -> dict[Place, int]:
+        """The bytes of the leaders' copies. Nothing is asked for a caller who would be refused."""
+        found: dict[Place, int] = {}
+        kind = m.DescribeLogDirsRequest
+
+        async def ask(node: int, topics: dict[str, list[int]]) -> None:
+            asked = [kind.DescribableLogDirTopic(topic=name, partitions=topics[name]) for name in topics]
+            answer = await self.send(call, ApiKey.DESCRIBE_LOG_DIRS, kind(topics=asked), node)
+            for topic in (topic for directory in answer.results for topic in directory.topics):
+                for entry in topic.partitions:
+                    found[topic.name, entry.partition_index] = entry.partition_size
+
+        if call.access.filter(Operation.DESCRIBE, ResourceType.CLUSTER, [CLUSTER_NAME]):
+            await self._ask_leaders(call, places, ask)
+        return found
+
+    async def by_leader(self, call: AdminRequest, places: Iterable[Place]) -> dict[int, list[Place]]:
+        led: dict[int, list[Place]] = {}
+        async for some in this_turn().slices(places):
+            for place in some:
+                led.setdefault(self.leader(stored_topic(call, place[0]), place[1]), []).append(place)
+        return led
+
+    async def _ask_leaders(
+        self,
+        call: AdminRequest,
+        places: Iterable[Place],
+        ask: Callable[[int, dict[str, list[int]]], Awaitable[None]],
+    ) -> None:
+        led = await self.by_leader(call, places)
+
+        async def ask_node(node: int) -> None:
+            with suppress(RivvenError):  # The page shows what the other nodes know.
+                async for some in this_turn().slices(led[node], PARTITIONS_PER_REQUEST):
+                    topics: dict[str, list[int]] = {}
+                    for name, index in some:
+                        topics.setdefault(name, []).append(index)
+                    await ask(node, topics)
+
+        await asyncio.gather(*map(ask_node, led))
+
+
+def stored_topic(call: AdminRequest, name: str) -> str:
+    """Requests carry the caller's names. The metadata and the gate know a topic by its stored name."""
+    return name if call.translation is None else call.translation.stored_topic(name)
+
+
+def checked(entry: Any) -> Any:
+    """Return a response or a part of one, or raise its error."""
+    if entry.error_code:
+        raise RivvenError(getattr(entry, "error_message", None) or "", ErrorCode(entry.error_code))
+    return entry
+
+
+def places_of(topic: Topic) -> list[Place]:
+    return [(topic.name, index) for index in range(topic.partitions)]

@@ -1,0 +1,322 @@
+"""What a console asks of one node, be it its own or another.
+
+A node that only answers others imports neither the pages nor the web framework. Its own gate decides about a
+Kafka request. All other questions have passed the gate of the node that asks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, msgpack, structs
+
+from rivven.api.dispatch import Dispatch
+from rivven.api.gate import NotAuthenticated
+from rivven.api.session import ListenerFacts, Session
+from rivven.audit.event_reader import EventFilter
+from rivven.audit.events import AuditEvent, by_operator
+from rivven.audit.trail import AuditTrail
+from rivven.cluster.links import Buffers, Call, Links, decoded
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.http.admin.sessions import session_info
+from rivven.http.console.answers import ListQuery, paged
+from rivven.identity.sessions import LiveSession, Sessions
+from rivven.log.workers import WorkerPool
+from rivven.protocol.api import ApiKey
+from rivven.protocol.codec import peek_request_header
+from rivven.rights.authorizer import Subject
+from rivven.telemetry.history import Charts
+from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey
+from rivven.transactions.service import Transactions
+from rivven.transactions.state import AbortTransaction
+
+if TYPE_CHECKING:
+    from rivven.features.caches.index import CacheIndexes
+
+VERSIONS = {
+    ApiKey.LIST_TRANSACTIONS: 0,
+    ApiKey.DESCRIBE_TRANSACTIONS: 0,
+    ApiKey.DESCRIBE_CLIENT_QUOTAS: 1,
+    ApiKey.ALTER_CLIENT_QUOTAS: 1,
+    ApiKey.PRODUCE: 9,
+    ApiKey.FETCH: 12,
+    ApiKey.LIST_OFFSETS: 8,
+    ApiKey.DESCRIBE_LOG_DIRS: 4,
+    ApiKey.DESCRIBE_CONFIGS: 4,
+    ApiKey.INCREMENTAL_ALTER_CONFIGS: 1,
+    ApiKey.CREATE_TOPICS: 7,
+    ApiKey.DELETE_TOPICS: 5,
+    ApiKey.CREATE_PARTITIONS: 3,
+    ApiKey.DELETE_RECORDS: 2,
+    ApiKey.DELETE_GROUPS: 2,
+    ApiKey.LIST_GROUPS: 5,
+    ApiKey.DESCRIBE_GROUPS: 5,
+    ApiKey.CONSUMER_GROUP_DESCRIBE: 1,
+    ApiKey.STREAMS_GROUP_DESCRIBE: 0,
+    ApiKey.OFFSET_FETCH: 8,
+    ApiKey.OFFSET_COMMIT: 8,
+    ApiKey.CREATE_ACLS: 3,
+    ApiKey.DELETE_ACLS: 3,
+}
+"""The Kafka requests that the console and the caches make."""
+
+NOT_RELAYED = "a console does not make this request"
+"""Older nodes say the same about the requests that they lack."""
+
+CALL_SECONDS = 10
+PROCESSES_MAX = 4
+"""A person gets two, so that a search need not wait for a verification of the audit trail."""
+
+AUDIT_SECONDS = 100
+NICENESS = 5
+
+
+class KafkaCall(Struct, tag="kafka"):
+    """A request in a person's name. The answer is the response frame and the throttle time."""
+
+    subject: Subject
+    request_id: str
+    frame: bytes
+
+
+class SearchAudit(Struct, tag="search"):
+    wanted: EventFilter
+    text: str
+    limit: int
+    cursor: str
+
+
+class VerifyAudit(Struct, tag="verify"):
+    pass
+
+
+class ListExpiries(Struct, tag="expiries"):
+    pass
+
+
+class ListSessions(Struct, tag="sessions"):
+    query: dict[str, Any]
+    root_only: bool = False
+
+
+class EndSession(Struct, tag="end"):
+    id: str
+    reason: str
+
+
+class FindCacheKey(Struct, tag="cache"):
+    """The answer is the offset of the key's record, or -1."""
+
+    subject: Subject
+    topic: str
+    partition: int
+    key: bytes
+
+
+class ListIdsLikeStoredNames(Struct, tag="stored-names"):
+    """Asked before the first tenant is made, and so only of nodes that know tenants."""
+
+
+class ListFindings(Struct, tag="findings"):
+    """The findings of detection in the topics whose stored names have this prefix."""
+
+    prefix: str
+
+
+class ReadPrinted(Struct, tag="printed"):
+    """The lines of one transform that runners have sent to this node."""
+
+    key: str
+
+
+class KeepSource(Struct, tag="source"):
+    """A runner's report, which every node keeps, or None to forget the source. From level 7."""
+
+    key: SourceKey
+    facts: SourceFacts | None
+
+
+class ReadHistory(Struct, tag="history"):
+    key: int
+    from_ms: int
+
+
+class AbortOngoing(Struct, tag="abort"):
+    """Asked of the coordinator of this stored transactional id."""
+
+    id: str
+
+
+Question = (
+    ListIdsLikeStoredNames
+    | ReadHistory
+    | ReadPrinted
+    | KeepSource
+    | AbortOngoing
+    | ListFindings
+    | KafkaCall
+    | FindCacheKey
+    | SearchAudit
+    | VerifyAudit
+    | ListExpiries
+    | ListSessions
+    | EndSession
+)
+
+
+class ConsoleNodes:
+    """Belongs to the event loop. `audit_files` are the paths of the trail and of its public keys."""
+
+    def __init__(
+        self,
+        node_id: int,
+        links: Links | None,
+        dispatch: Dispatch,
+        sessions: Sessions,
+        trail: AuditTrail,
+        audit_files: tuple[str, str] | None,
+        expiries: Callable[[], Mapping[str, int]],
+        worker_start_failed: Callable[[], None],
+        ids_like_stored_names: Callable[[], Awaitable[list[str]]],
+        caches: Callable[[], CacheIndexes],
+        findings: Callable[[str], list[dict[str, Any]]],
+        charts: Callable[[int, int], Awaitable[Charts]],
+        transactions: Transactions,
+        sources: Callable[[], SourceBoard],
+    ) -> None:
+        self.node_id = node_id
+        self._links = links
+        self._dispatch = dispatch
+        self._sessions = sessions
+        self._trail = trail
+        self._audit_files = audit_files
+        self._expiries = expiries
+        self._ids_like_stored_names = ids_like_stored_names
+        self._caches = caches
+        self._findings = findings
+        self._charts = charts
+        self._transactions = transactions
+        self.sources = sources
+        self.printed: dict[str, deque[tuple[Any, ...]]] = {}
+        """The logs of transforms. `http/transforms` fills and bounds them."""
+        self._verifying = asyncio.Lock()
+        self.workers = WorkerPool(
+            PROCESSES_MAX,
+            at_once=2,
+            job_seconds_max=AUDIT_SECONDS,
+            niceness=NICENESS,
+            start_failed=worker_start_failed,
+        )
+        """The console has its own processes, so that no producer waits for a search."""
+
+    async def ask(self, node_id: int, question: Question) -> Any:
+        """The answer in plain values. Raises RivvenError."""
+        if node_id == self.node_id:
+            return await self._answer(question)
+        if self._links is None or node_id < 0:
+            raise RivvenError("no node can answer this now", ErrorCode.BROKER_NOT_AVAILABLE)
+        seconds = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
+        request = msgpack.encode([question])
+        return msgpack.decode(await self._links.call(node_id, Call.CONSOLE, [request], seconds))
+
+    async def serve(self, request: memoryview) -> Buffers:
+        """Answer the console of another node."""
+        (question,) = decoded(request, tuple[Question])
+        return [msgpack.encode(await self._answer(question))]
+
+    async def _answer(self, question: Question) -> Any:
+        if isinstance(question, KafkaCall):
+            try:
+                return await self._kafka(question)
+            except NotAuthenticated:  # This node is behind the one that asks, or ahead of it.
+                reason = f"node {self.node_id} does not serve this namespace now"
+                raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
+        if isinstance(question, FindCacheKey):
+            return await self._caches().offset(*structs.astuple(question))
+        if isinstance(question, ListFindings):
+            return self._findings(question.prefix)
+        if isinstance(question, ReadPrinted):
+            return list(self.printed.get(question.key, ()))
+        if isinstance(question, KeepSource):
+            return self.sources().keep(question.key, question.facts)
+        if isinstance(question, ReadHistory):
+            return await self._charts(question.key, question.from_ms)
+        if isinstance(question, AbortOngoing):
+            await self._transactions.submit(AbortTransaction(question.id))
+            return None
+        if isinstance(question, ListExpiries):
+            return self._expiries()
+        if isinstance(question, ListIdsLikeStoredNames):
+            return await self._ids_like_stored_names()
+        if isinstance(question, EndSession):
+            return self._end_session(question)
+        if isinstance(question, ListSessions):
+            shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
+            found, position = await paged(shown, _session_key, ListQuery(**question.query))
+            return {"items": [session_info(session).model_dump() for session in found], **position}
+        return await self._about_the_trail(question)
+
+    def _end_session(self, question: EndSession) -> bool:
+        """Only this node knows whose session it is, so it tells the tenant's trail."""
+        for each in self._sessions.all():
+            if each.id == question.id and each.subject and (realm := each.subject.principal.realm):
+                event = AuditEvent("session_change", "delete", f"session:{each.id}", reason=question.reason)
+                self._trail.event(by_operator(event, realm))
+        return self._sessions.kill(question.id, question.reason)
+
+    async def _about_the_trail(self, question: SearchAudit | VerifyAudit) -> Any:
+        if self._audit_files is None:
+            raise RivvenError("this node keeps no audit file; see audit.output", ErrorCode.RESOURCE_NOT_FOUND)
+        path, keys = self._audit_files
+        if isinstance(question, SearchAudit):
+            await self._trail.stored_head()
+            wanted = msgpack.encode(question.wanted)
+            return await self.workers.run(
+                "search_trail", path, wanted, question.text, question.limit, question.cursor
+            )
+        if self._verifying.locked():
+            raise RivvenError("the trail is being verified already", ErrorCode.THROTTLING_QUOTA_EXCEEDED)
+        async with self._verifying:
+            head = await self._trail.stored_head()
+            return await self.workers.run("verify_trail", path, keys, head.hash)
+
+    async def _kafka(self, call: KafkaCall) -> tuple[bytes, int]:
+        """Serve the frame as a connection would, so that it is authorised, charged and audited here."""
+        if peek_request_header(call.frame)[0] not in VERSIONS:
+            raise InvalidRequest(NOT_RELAYED)
+        while self._dispatch.holds_back((room := asyncio.Event()).set, call.subject):
+            await room.wait()
+        subject = call.subject
+        listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)
+        session = Session(listener, subject.host, None, subject=subject, awaits_bucket=True)
+        session.id = call.request_id
+        throttles = [0]
+        answered: asyncio.Future[Buffers | None] = asyncio.get_running_loop().create_future()
+        frame = memoryview(bytearray(call.frame))  # A batch gets its offset in place.
+        pending = self._dispatch.serve(
+            session, frame, answered.set_result, throttles.append, lambda: answered.set_result(None)
+        )
+        if pending is None:
+            if (produced := await asyncio.shield(answered)) is None:
+                raise RivvenError("the write failed; the log says why", ErrorCode.UNKNOWN_SERVER_ERROR)
+            return b"".join(produced), max(throttles)
+        assert callable(pending), "a new session repeats nothing"
+        buffers, lease = await pending()
+        try:
+            return b"".join(buffers or ()), max(throttles)
+        finally:
+            if lease is not None:
+                lease.release()
+
+
+def _of_a_tenant(session: LiveSession) -> bool:
+    return session.subject is not None and bool(session.subject.principal.realm)
+
+
+def _session_key(session: LiveSession) -> str:
+    subject = session.subject
+    assert subject is not None
+    return f"{subject.principal.qualified} {subject.host} {subject.client_id} {session.id:0>12}"
