@@ -15,7 +15,7 @@ from benches import measures
 from benches.report import Report
 from tests.connect.debezium import debezium, version
 from tests.connect.postgres import Postgres
-from tests.connect.runners import Runner
+from tests.features.transforms.runners import Runner
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from benches import measures
 from benches.report import Report
 from tests.conformance.client import Client
-from tests.remote.seaweed import Seaweed
-from tests.remote.tiered import EARLIEST_LOCAL, QUICK, TIERED
+from tests.features.tiered_storage.seaweed import Seaweed
+from tests.features.tiered_storage.tiered import EARLIEST_LOCAL, QUICK, TIERED
 from tests.shipped.broker import ShippedBroker
 
 GROUP = "remote storage"

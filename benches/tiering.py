@@ -15,8 +15,8 @@ from benches.clusters import until
 from benches.librdkafka import produce_in_rounds
 from benches.report import Report
 from tests.conformance.client import Client
-from tests.remote.seaweed import Seaweed
-from tests.remote.tiered import QUICK, segments
+from tests.features.tiered_storage.seaweed import Seaweed
+from tests.features.tiered_storage.tiered import QUICK, segments
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import rivven_as

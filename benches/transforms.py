@@ -24,7 +24,7 @@ BATCH = 2000
 
 
 def measure(report: Report, directory: Path) -> None:
-    from tests.connect import guests, modules, runners  # Only this scenario needs wasmtime.
+    from tests.features.transforms import guests, modules, runners
 
     with ShippedBroker(directory / "broker") as broker, admin_of(broker) as admin:
         account, numbers = broker.admin, itertools.count()

@@ -51,7 +51,7 @@ _DOWNLOADED = {"java", "kafka_scripts", "node"}
 
 DOWNLOAD_SECONDS_MAX = 480
 
-_LONGEST = ("tests/tenants/test_isolation.py",)
+_LONGEST = ("tests/features/tenants/test_isolation.py",)
 """These files start first. In their alphabetical place, one worker would still run them after all others."""
 
 

@@ -86,7 +86,7 @@ SERIES = [
     ("durability/test_kill_transactions.py", TRANSACTIONS, 100, 10_000),
     ("connect/test_postgres_kills.py", "rivven_connect/", 1, 20),
     ("connect/test_postgres_random.py", "rivven_connect/postgres/", 2, 60),
-    ("connect/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
+    ("features/transforms/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
     ("cluster/test_faults.py", CLUSTER, 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
     ("interop/test_client_model.py", "rivven_client/ client/", 4, 100),
@@ -142,7 +142,7 @@ NIGHTLY_PARTS = {
     "tests/deployment/test_chart_pods.py": 2,
     "tests/ecosystem/test_flink.py": 3,
     "tests/ecosystem/test_streams.py": 2,
-    "tests/tenants/test_isolation.py": 6,
+    "tests/features/tenants/test_isolation.py": 6,
 }
 """The nightly tests of a file are one job, or this many."""
 

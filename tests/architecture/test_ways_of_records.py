@@ -1,4 +1,4 @@
-"""Each way of records is in `tests/governance/ways.py`, and those of clients pass `api.topic_handle`.
+"""Each way of records is in `tests/features/data_rules/ways.py`, and those of clients pass `api.topic_handle`.
 
 An import contract keeps the checks and the reader from other modules. It cannot see the methods that a
 partition and its log offer, so this looks for their names.
@@ -10,8 +10,8 @@ import re
 import pytest
 
 from tests.architecture.source import ROOT, Module, by_name, modules, select
-from tests.governance.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_code
-from tests.tenants.isolation.routes import catalogue
+from tests.features.data_rules.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_code
+from tests.features.tenants.isolation.routes import catalogue
 
 SERVE_CLIENTS = ("rivven.api", "rivven.http", "rivven.server")
 HANDLE = "rivven.api.topic_handle"
@@ -98,8 +98,8 @@ def test_all_that_may_carry_records_is_classified():
     texts = [*(way.code for way in WAYS.values()), *NO_WAYS.values()]
     listed = {name for text in texts if text for name in text.split(", ")}
     new, gone = sorted(found - listed), sorted(listed - found)
-    assert not new, f"Add {new} to a way in tests/governance/ways.py, or to NO_WAYS with the reason."
-    assert not gone, f"Remove {gone} from tests/governance/ways.py."
+    assert not new, f"Add {new} to a way in tests/features/data_rules/ways.py, or to NO_WAYS with the reason."
+    assert not gone, f"Remove {gone} from tests/features/data_rules/ways.py."
 
 
 def test_each_kind_of_rule_has_a_sample():

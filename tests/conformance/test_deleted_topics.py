@@ -12,8 +12,8 @@ from rivven.types import Operation, PatternType, Permission, ResourceType
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.transactional import Transactional, committed_values
-from tests.remote.backups import FEW_PARTITIONS, go_on
-from tests.remote.tiered import produce
+from tests.features.tiered_storage.backups import FEW_PARTITIONS, go_on
+from tests.features.tiered_storage.tiered import produce
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster

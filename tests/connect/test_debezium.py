@@ -16,7 +16,7 @@ from tests.architecture.source import ROOT
 from tests.connect.all_types import BEFORE, CHANGES, TABLES, VALUES
 from tests.connect.debezium import debezium, records_of, version
 from tests.connect.postgres import Postgres
-from tests.connect.runners import Runner
+from tests.features.transforms.runners import Runner
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 

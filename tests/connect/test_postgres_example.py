@@ -10,7 +10,7 @@ import yaml
 from tests.architecture.source import ROOT
 from tests.connect.debezium import records_of
 from tests.connect.postgres import Postgres
-from tests.connect.runners import Runner
+from tests.features.transforms.runners import Runner
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.slow

@@ -15,9 +15,9 @@ import psycopg2
 import pytest
 
 from tests.connect.changes import Changes
-from tests.connect.nodes import ThreeNodes
 from tests.connect.postgres import PASSWORD, Postgres
-from tests.connect.runners import Runner
+from tests.features.transforms.nodes import ThreeNodes
+from tests.features.transforms.runners import Runner
 from tests.seeds import seeds
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until

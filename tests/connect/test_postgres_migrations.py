@@ -16,8 +16,8 @@ from rivven_connect.postgres.settings import PostgresSettings
 from rivven_connect.postgres.snapshot import Snapshot
 from tests.connect.changes import Changes, brief
 from tests.connect.postgres import Postgres
-from tests.connect.runners import CommittedReader, Runner
 from tests.connect.shop import Shop, line_of
+from tests.features.transforms.runners import CommittedReader, Runner
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.earlier import RELEASED, program_of

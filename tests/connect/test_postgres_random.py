@@ -13,8 +13,8 @@ import pytest
 
 from tests.connect.changes import Changes
 from tests.connect.postgres import Postgres
-from tests.connect.runners import Runner
 from tests.connect.shop import ordered, rebuilt
+from tests.features.transforms.runners import Runner
 from tests.seeds import seeds
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until

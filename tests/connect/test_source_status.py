@@ -6,8 +6,8 @@ import pytest
 
 from rivven_client.failures import NotAllowed, Refused
 from tests.connect.postgres import Postgres
-from tests.connect.runners import Runner, transform_runner
 from tests.connect.shop import Shop
+from tests.features.transforms.runners import Runner, transform_runner
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute

@@ -8,8 +8,8 @@ from rivven.records.batch import Record, build_batch
 from tests.conformance.client import Client, now_ms
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
-from tests.connect.modules import import_module
 from tests.console.visitor import Visitor
+from tests.features.transforms.modules import import_module
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of
 

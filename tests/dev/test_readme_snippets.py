@@ -43,7 +43,11 @@ PYTHON = {
 KCAT, NODE, JAVA, TOOLS = "kcat", "Node.js: kafkajs", "Java", "Kafka's command line tools"
 SERVER = "On a server"
 COPIED, RESTORED = "Back up and restore", "Back up and restore, 2"
-IN_A_BUCKET = {"Back up to a bucket", "Watch the backup", "Restore from the bucket"}  # tests/remote
+IN_A_BUCKET = {
+    "Back up to a bucket",
+    "Watch the backup",
+    "Restore from the bucket",
+}  # tests/features/tiered_storage
 CERTIFICATES, OPENSSL = "Certificates", "Certificates, 2"  # test_readme_certificates.py
 RIGHTS = "Users, rights and audit"
 USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS = (

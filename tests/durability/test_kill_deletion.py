@@ -7,8 +7,8 @@ import pytest
 
 from tests.conformance.client import Client
 from tests.conformance.test_deleted_topics import GRACE, deleted, files_of
-from tests.remote import backups, tiered
-from tests.remote.conftest import seaweed as seaweed
+from tests.features.tiered_storage import backups, tiered
+from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of, api_of
 

@@ -11,7 +11,7 @@ import pytest
 from rivven.records.batch import Record, build_batch, iterate_batches, read_records
 from tests.conformance.client import Client, fresh, now_ms
 from tests.ecosystem.installing import java_command
-from tests.governance.canary import make_reader
+from tests.features.data_rules.canary import make_reader
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of
 from tests.unit.rules.test_envelopes import DECIMAL, SECRET, envelope, of, struct

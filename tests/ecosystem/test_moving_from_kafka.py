@@ -14,11 +14,11 @@ from confluent_kafka.admin import AclBinding, AclBindingFilter
 
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages.quotas import AlterClientQuotasRequest as Alter
-from tests.bridges.sites import Site
 from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.ecosystem.installing import java_command
 from tests.ecosystem.manual import Topics
+from tests.features.bridges.sites import Site
 from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.connection import Connection
 from tests.shipped.pki import make_pki

@@ -18,8 +18,8 @@ from confluent_kafka.admin import AdminClient
 
 from tests.conformance.client import Client
 from tests.conformance.transactional import Transactional
-from tests.connect import guests
 from tests.dev.test_manual import DOCS, documented_commands
+from tests.features.transforms import guests
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import execute
@@ -287,10 +287,12 @@ def test_every_documented_command_is_run_here() -> None:
     run |= {command_of(line) for _, line, _ in WITH_TENANTS}
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", (DOCS / "cluster.md").read_text(), re.DOTALL))
     run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
-    run |= {"cluster restore", "remote status", "remote verify"}  # tests/remote types those.
+    run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.
     run |= {"source forget"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
-    run |= set(re.findall(r"^rivven (bridge \w+)", bridges, re.MULTILINE))  # tests/bridges types those.
+    run |= set(
+        re.findall(r"^rivven (bridge \w+)", bridges, re.MULTILINE)
+    )  # tests/features/bridges types those.
     run |= {"topic restore", "topic purge"}  # tests/conformance/test_deleted_topics.py types those.
     assert run == {name for name, _ in documented_commands()}
 

@@ -10,7 +10,15 @@ import pytest
 
 from tests.conformance.client import Client, fresh
 from tests.conformance.transactional import Transactional
-from tests.governance.canary import CARDS, DAMAGED, make_reader, masked_order, order, plant, planted_batch
+from tests.features.data_rules.canary import (
+    CARDS,
+    DAMAGED,
+    make_reader,
+    masked_order,
+    order,
+    plant,
+    planted_batch,
+)
 from tests.interop.samples import Sample
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of

@@ -14,7 +14,7 @@ from rivven.protocol.api import ApiKey
 from rivven.server.span_sender import ANSWER_BYTES_MIN
 from tests.conformance.client import Client, fetch_request, fresh, read_all
 from tests.conformance.transactional import Transactional
-from tests.governance.canary import CARDS, make_reader, masked_order, order, planted_batch
+from tests.features.data_rules.canary import CARDS, make_reader, masked_order, order, planted_batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.page_cache import evict, needs_spans
 from tests.shipped.tenants import admin_of

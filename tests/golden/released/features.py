@@ -14,9 +14,13 @@ from pathlib import Path
 
 from rivven_client.admin import path
 from tests.conformance.client import Client
-from tests.connect import guests
-from tests.connect.modules import import_module
-from tests.connect.runners import CommittedReader, transform_runner
+from tests.features.data_rules.canary import CARDS, make_reader, order
+from tests.features.tiered_storage.backups import FEW_PARTITIONS, SCHEMA, commit, topic_id, wait_for_backup
+from tests.features.tiered_storage.seaweed import Seaweed
+from tests.features.tiered_storage.tiered import QUICK, TIERED, produce, segments
+from tests.features.transforms import guests
+from tests.features.transforms.modules import import_module
+from tests.features.transforms.runners import CommittedReader, transform_runner
 from tests.golden.released.sites import (
     CLUSTER_SECRET,
     HERE,
@@ -25,10 +29,6 @@ from tests.golden.released.sites import (
     write_archive,
     write_node_key,
 )
-from tests.governance.canary import CARDS, make_reader, order
-from tests.remote.backups import FEW_PARTITIONS, SCHEMA, commit, topic_id, wait_for_backup
-from tests.remote.seaweed import Seaweed
-from tests.remote.tiered import QUICK, TIERED, produce, segments
 from tests.shipped.broker import ADMIN, ShippedBroker, unpack
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute

@@ -5,12 +5,12 @@ import shutil
 
 import pytest
 
-from tests.connect.runners import CommittedReader
+from tests.features.data_rules.canary import masked_order, order
+from tests.features.tiered_storage.backups import go_on, key_store, restore, wait_for_backup
+from tests.features.tiered_storage.conftest import seaweed  # noqa: F401
+from tests.features.tiered_storage.tiered import consume, produce
+from tests.features.transforms.runners import CommittedReader
 from tests.golden.released.features import OLD, TENANTS, Features
-from tests.governance.canary import masked_order, order
-from tests.remote.backups import go_on, key_store, restore, wait_for_backup
-from tests.remote.conftest import seaweed  # noqa: F401
-from tests.remote.tiered import consume, produce
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account

@@ -24,7 +24,7 @@ from rivven.rules.rule import DataRule, MaskField
 from rivven.telemetry import Metrics
 from rivven.types import Operation
 from tests.conformance.client import read_all
-from tests.governance.canary import CANARY, masked_order, order
+from tests.features.data_rules.canary import CANARY, masked_order, order
 from tests.unit.api.requests import context, fetch
 from tests.unit.api.test_fetch import Fetched
 from tests.unit.cluster.data_plane import append, batch_of

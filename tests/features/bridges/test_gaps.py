@@ -1,0 +1,208 @@
+"""What a mirror may lack: purged records, accepted gaps, and all that a promotion names."""
+
+from __future__ import annotations
+
+import shutil
+import time
+
+import pytest
+import yaml
+from confluent_kafka import Producer, TopicPartition
+
+from rivven_cli.exits import Exit
+from tests.dev.runbook import blocks
+from tests.features.bridges.sites import SECONDS, Site
+from tests.features.bridges.test_following import PAGE, fill, numbered, types
+from tests.features.bridges.test_mirrors import until_told
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.ports import free_port
+from tests.shipped.tenants import admin_of, make_tenant
+
+pytestmark = pytest.mark.slow
+
+EAGER = {"cleanup_policy": "compact", "segment_ms": 100, "min_cleanable_dirty_ratio": 0}
+
+
+def fixed_source(directory):
+    """A broker that keeps its address when it restarts, and compacts often."""
+    listener = {"name": "sasl_ssl", "bind": f"127.0.0.1:{free_port()}", "protocol": "sasl_ssl"}
+    return ShippedBroker(directory, settings={"log.cleaner.backoff.ms": 200}, extra={"listeners": [listener]})
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    with fixed_source(tmp_path_factory.mktemp("source")) as broker:
+        yield Site(broker)
+
+
+@pytest.fixture(scope="module")
+def target(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("target")) as broker:
+        yield Site(broker)
+
+
+def delete_before(site, topic, offset):
+    site.admin_call("delete_records", [TopicPartition(topic, 0, offset)])
+
+
+def put(site, topic, *keys):
+    """One batch for each key."""
+    producer = Producer(site.settings())
+    for key in keys:
+        producer.produce(topic, key, key)
+        assert not producer.flush(SECONDS)
+
+
+def compact_away(site, topic, offset):
+    def is_gone():
+        put(site, topic, "hot")
+        return site.read(topic, 1, start=offset)[0][0] > offset
+
+    site.until(is_gone)
+
+
+def test_only_purged_records_and_accepted_gaps_are_passed_and_promote_names_the_rest(
+    source, target, tmp_path
+):
+    purged, unread = "orders-app-by-key-repartition", "orders-app-unread-repartition"
+    for topic in ("orders", purged, unread, "elsewhere"):
+        source.create(topic)
+        fill(source, topic, 0, 3)
+    source.commit("outsider", "orders", 1)
+    make_tenant(target.served, "acme")
+    file = source.allow("all", ["*"]).librdkafka_file(tmp_path / "source.properties")
+    patterns = "--topics", "orders*", "--groups", "orders*", "--into", "acme/prod"
+    target.rivven("bridge", "create", "from-central", "--from", file, *patterns)
+    target.caught_up("from-central")
+    assert "no gap" in target.rivven(
+        "bridge", "resume", "from-central", "--accept-gaps", "*", code=Exit.REFUSED
+    )
+    target.rivven("bridge", "pause", "from-central")
+    for topic, committed in (("orders", 6), (purged, 6), (unread, 5)):
+        fill(source, topic, 3, 8)
+        source.commit("orders-app", topic, committed)
+        delete_before(source, topic, 6)
+    unfinished = Producer(source.settings(transactional_id="unfinished", transaction_timeout_ms=600_000))
+    unfinished.init_transactions(SECONDS)
+    unfinished.begin_transaction()
+    unfinished.produce("orders", "never committed")
+    assert not unfinished.flush(SECONDS)
+
+    def until_rows(expected):
+        def holds(status):
+            return {row["topic"]: (row["end"], row["stopped"]) for row in status["partitions"]} == expected
+
+        return target.until_status("from-central", holds)["partitions"]
+
+    target.rivven("bridge", "resume", "from-central")
+    until_rows({"orders": (3, True), purged: (8, False), unread: (3, True)})
+    assert "--accept-gaps" in target.rivven("bridge", "promote", "from-central", code=Exit.REFUSED)
+    types(target, "Go on after a stop", tmp_path)
+    rows = until_rows({"orders": (9, False), purged: (8, False), unread: (3, True)})
+    gap = "the offsets 3 to 5 are missing (deleted at the source)"
+    assert [row["gaps"] for row in rows] == [[gap], [], []]
+    assert gap in target.rivven("bridge", "status", "from-central")
+    with admin_of(target.node) as admin:
+        admin.resume_bridge("from-central", accept_gaps=["*-repartition"])
+
+    said = target.rivven("bridge", "promote", "from-central")
+    assert f"accepted gaps: orders-0 ({gap}), {unread}-0 ({gap})" in said
+    assert "aborted here" in said and "(in orders-0)" in said
+    assert "left behind at the source, topics: elsewhere;" in said
+    assert "left behind at the source, groups: outsider" in said
+    [promoted] = trail.wait_for(target.node, lambda event: event["action"] == "promoted")
+    assert gap in promoted["reason"] and "elsewhere" not in promoted["reason"]  # The tenant reads this too.
+    events = trail.events(target.node)
+    assert f"orders-0: {gap}" in [each["reason"] for each in events if each["action"] == "gap"]
+    assert any(
+        "orders-0: the source has deleted" in str(e["details"].get("stops")) for e in events if "details" in e
+    )
+    target.rivven("bridge", "delete", "from-central", "--yes")
+
+
+def test_the_acls_and_quotas_of_a_source_become_a_file(source, target, tmp_path):
+    access = {
+        "acls": [
+            {"principal": "User:ann", "resource": "topic:a*", "actions": ["READ", "DESCRIBE_CONFIGS"]},
+            {"principal": "User:*", "resource": "group:b*", "pattern": "literal", "actions": ["ALL"]},
+            {"principal": "User:bob", "resource": "cluster", "actions": ["ALTER"], "permission": "deny",
+             "host": "::1"},
+        ],
+        "quotas": [{"entity": {"user": None, "client-id": "no"}, "values": {"request_percentage": 12.5}}],
+    }  # fmt: skip
+    (given := tmp_path / "given.yaml").write_text(yaml.safe_dump(access))
+    source.rivven("apply", "-f", given)
+    file = source.served.connection().librdkafka_file(tmp_path / "source.properties")
+    export, apply = blocks(PAGE, "Export ACLs and quotas")[0][1].splitlines()
+    words, _, name = export.replace("source.properties", str(file)).partition(" > ")
+    (tmp_path / name).write_text(target.rivven(*words.split()[1:]))
+    target.rivven(*apply.replace(name, str(tmp_path / name)).split()[1:])
+    theirs, ours = (
+        yaml.safe_load(site.rivven("export").partition("rivven: ")[0]) for site in (source, target)
+    )
+    assert (ours["acls"], ours["quotas"]) == (theirs["acls"], access["quotas"])
+    assert len(ours["acls"]) == 3
+
+    source.allow("narrow", ["a"]).librdkafka_file(file)
+    assert "Describe on the cluster" in target.rivven("bridge", "export", "--from", file, code=Exit.REFUSED)
+
+
+@pytest.mark.nightly
+def test_a_topic_that_is_gone_at_the_source_can_stay_as_it_is(source, target):
+    source.create("gone")
+    fill(source, "gone", 0, 3)
+    target.bridge("gone", source, ["gone"])
+    target.caught_up("gone")
+    source.admin_call("delete_topics", ["gone"])
+    until_told(target, "gone", "deleted at the source", stopped=True)
+    target.rivven("bridge", "resume", "gone", "--accept-gaps", "gone")
+    target.until(lambda: target.node.metric('rivven_bridge_stopped_partitions{bridge="gone"') == 0)
+    assert "gone lacks records (the topic was deleted" in target.rivven("bridge", "promote", "gone")
+    fill(target, "gone", 3, 4)
+    assert target.read("gone", 4) == numbered(0, 4)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("regrown", [("new", "hot"), ("hot", "hot"), ()])
+def test_a_source_that_was_put_back_is_noticed_after_a_restart_and_can_be_accepted(tmp_path, regrown):
+    with fixed_source(tmp_path / "source") as first, ShippedBroker(tmp_path / "target") as second:
+        source, target = Site(first), Site(second)
+        source.create("table", **EAGER)
+        put(source, "table", "old")
+        target.bridge("table", source, ["table"])
+        first.stop()
+        shutil.copytree(first.data, tmp_path / "older")
+        first.start()
+        put(source, "table", "lost", "missed")
+        target.read("table", 3)
+        second.stop()
+        first.stop()
+        shutil.rmtree(first.data)
+        shutil.copytree(tmp_path / "older", first.data)
+        first.start()
+        if regrown:
+            put(source, "table", *regrown)
+            compact_away(source, "table", 2)
+        second.start()
+        until_told(target, "table", "was truncated", stopped=True)
+
+        target.rivven("bridge", "resume", "table", "--accept-gaps", "table")
+        assert "its records below offset 3 may differ" in target.rivven("bridge", "promote", "table")
+        expected = ["old", "lost", "missed", "hot"][: 4 if regrown else 3]
+        assert [value for _, value in target.read("table", len(expected))] == expected
+
+
+@pytest.mark.nightly
+def test_a_compacted_mirror_that_was_idle_goes_on_after_a_restart(source, tmp_path):
+    kept_ms = 60_000
+    with ShippedBroker(tmp_path) as broker:
+        target = Site(broker)
+        source.create("idle", delete_retention_ms=kept_ms, **EAGER)
+        put(source, "idle", "first")
+        created_ms = target.bridge("idle", source, ["idle"])["since_ms"]
+        target.until(lambda: time.time() * 1000 > created_ms + kept_ms)
+        broker.kill()
+        compact_away(source, "idle", 1)
+        broker.start()
+        assert not target.caught_up("idle")["partitions"][0]["stopped"]

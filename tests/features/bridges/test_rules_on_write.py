@@ -1,0 +1,223 @@
+"""The target's own rules on write hold for what a bridge brings in, and a tenant's trail shows the bridge."""
+
+import json
+
+import pytest
+
+from rivven_client.failures import ClientFailed
+from tests.conformance.client import Client, fresh
+from tests.conformance.web import web_of
+from tests.console.test_browser import Console
+from tests.console.visitor import Visitor
+from tests.features.bridges.sites import Site
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.browser import CHROMIUM
+from tests.shipped.registry import RegistryHttp
+from tests.shipped.tenants import admin_of, api_of, make_tenant
+
+pytestmark = pytest.mark.slow
+
+CARD = "4111-1111-1111-1111"
+ORDER, PLAIN = json.dumps({"card": CARD}), '{"n":1}'
+DETECTION = {
+    "enabled": True,
+    "actions": [{"type": "warn", "severity": "medium"}, {"type": "reject", "severity": "high"}],
+    "patterns": [{"name": "email", "severity": "medium"}, {"name": "ssn", "severity": "high"}],
+}
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("source")).unharmed() as broker:
+        yield Site(broker)
+
+
+@pytest.fixture(scope="module")
+def target(tmp_path_factory):
+    extra = {"data_governance": {"pii_detection": DETECTION}, "storage": {"encryption": {"enabled": True}}}
+    with ShippedBroker(tmp_path_factory.mktemp("target"), extra=extra).unharmed() as broker:
+        yield Site(broker)
+        assert CARD not in broker.logged() + json.dumps(trail.events(broker))
+
+
+@pytest.fixture
+def topic(source):
+    source.create(name := fresh("orders"))
+    return name
+
+
+def mask(topic, **config):
+    config = {"fields": ["card"], "when": "write", **config}
+    return {"name": "cards", "topics": [topic], "type": "MaskField", "config": config}
+
+
+def valid(topic, action):
+    return {"name": "valid", "topics": [topic], "type": "Validate", "config": {"action": action}}
+
+
+def put_rules(site, *rules):
+    return api_of(site.node, site.account).put("/v1/rules", {"rules": rules})["warnings"]
+
+
+def waits(site, bridge, rule, offset):
+    def named(status):
+        return any(f"waits for the rule {rule}," in each["problem"] for each in status["partitions"])
+
+    [row] = site.until_status(bridge, lambda s: named(s) and s["partitions"][0]["end"] == offset)[
+        "partitions"
+    ]
+    assert f"offset {offset};" in row["problem"] and not row["stopped"]
+
+
+def test_a_rule_that_comes_during_the_copy_holds_it_up_until_the_rule_goes(source, target, topic):
+    home = Site(target.served, make_tenant(target.node, "home").account())
+    source.produce(topic, [PLAIN])
+    target.bridge(topic, source, [topic], into="home/prod")
+    target.caught_up(topic)
+    assert f"is a mirror of the bridge {topic}, and waits" in put_rules(home, mask(topic))[0]
+    assert not [text for text in put_rules(target, mask(topic)) if "mirror" in text]
+    source.produce(topic, [ORDER], compression_type="zstd")
+    waits(target, topic, "cards", 1)
+    with admin_of(target.node) as admin, pytest.raises(ClientFailed, match="waits for the rule cards"):
+        admin.promote_bridge(topic)
+    target.node.logs(f"{topic}-0: it waits for the rule cards")
+    put_rules(home)
+    assert home.read(topic, 2) == [(0, PLAIN), (1, ORDER)]
+    assert not target.caught_up(topic)["partitions"][0]["problem"]
+
+
+def test_a_forced_promotion_names_the_rule_that_has_kept_records_out(source, target, topic):
+    put_rules(target, valid(topic, "reject"))
+    for value in (PLAIN, "no JSON", PLAIN):
+        source.produce(topic, [value])
+    assert f"valid ({topic})" in target.bridge(topic, source, [topic])["note"]
+    waits(target, topic, "valid", 1)
+    [event] = trail.wait_for(
+        target.node, lambda e: (e["action"], e["resource"]) == ("refuse", f"topic:{topic}")
+    )
+    assert (event["principal"], event["details"]["count"]) == (f"bridge:{topic}", 1)
+    with admin_of(target.node) as admin:
+        assert "lacks records (it waits for the rule valid" in admin.promote_bridge(topic, force=True)["note"]
+
+
+def test_rules_that_warn_are_applied_and_the_nodes_detection_holds_too(source, target, topic):
+    assert not [text for text in put_rules(target, valid(topic, "warn")) if "mirror" in text]
+    source.produce(topic, ["write to ada@example.com"])
+    source.produce(topic, ["123-45-6789"])
+    note = target.bridge(topic, source, [topic])["note"]
+    assert "config:pii_detection" in note and "valid" not in note
+    waits(target, topic, "config:pii_detection", 1)
+    for action, rule in (("warn", "valid"), ("detect", "config:pii_detection")):
+        trail.wait_for(
+            target.node,
+            lambda e, wanted=(action, f"bridge:{topic}", rule): (
+                (e["action"], e["principal"], e.get("details", {}).get("rule")) == wanted
+            ),
+        )
+
+
+def test_a_batch_passes_once_its_schema_is_registered(source, target, topic):
+    put_rules(target, valid(topic, "reject"))
+    source.produce(topic, [b"\0\0\0\0\1\2"])
+    target.bridge(topic, source, [topic])
+    waits(target, topic, "valid", 0)
+    with RegistryHttp(target.node, target.node.admin) as registry:
+        assert registry.register(f"{topic}-value", '"long"') == 1
+    target.caught_up(topic)
+
+
+@pytest.mark.parametrize("older", [False, True])
+def test_a_mask_that_both_sides_have_keeps_out_only_what_the_source_stored_before_it(
+    source, target, topic, older
+):
+    if older:
+        source.produce(topic, [ORDER])
+    for site in (source, target):
+        put_rules(site, mask(topic), valid(topic, "reject"))
+    source.produce(topic, [ORDER], compression_type="gzip")
+    target.bridge(topic, source, [topic])
+    if older:
+        waits(target, topic, "cards", 0)
+    else:
+        assert target.read(topic, 1) == [(0, '{"card": "****"}')]
+
+
+def test_a_mask_with_tokens_that_both_sides_have_is_left_to_the_source(source, target, topic):
+    rule = mask(topic, mask_patterns={"card": "{token}"})
+    for site in (source, target):
+        put_rules(site, rule)
+    source.produce(topic, [ORDER])
+    target.bridge(topic, source, [topic])
+    assert target.read(topic, 1) == source.read(topic, 1)
+    assert "also gets what its source stored before this rule" in put_rules(target, rule)[0]
+
+
+def test_new_patterns_are_warned_of(source, target, topic):
+    put_rules(target, mask("later"))
+    target.bridge(topic, source, [topic])
+    assert "cards (later)" in target.rivven("bridge", "update", topic, "--topics", "later")
+
+
+@pytest.mark.interop
+@pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+def test_the_console_names_the_rule(source, target, topic, tmp_path):
+    put_rules(target, mask(topic))
+    source.produce(topic, [ORDER])
+    target.bridge(topic, source, [topic])
+    waits(target, topic, "cards", 0)
+    with Console(tmp_path, target.node.pki.certificate) as console:
+        console.open(f"{target.node.admin_url()}/console")
+        console.sees("Log in")
+        console.log_in(target.node.admin)
+        console.go("bridges")
+        console.sees(f"{topic}-0: it waits for the rule cards")
+        assert not console.errors
+
+
+def acts_of_the_operator(tenant, kind):
+    events = tenant.api(None).get("/v1/audit/events", {"type": kind, "result": "success"})["items"]
+    return [each for each in events if each["details"].get("operator")]
+
+
+def test_a_tenants_trail_shows_what_the_operator_does_to_its_bridge(source, target, topic):
+    acme, zeta = make_tenant(target.node, "acme", ()), make_tenant(target.node, "zeta", ())
+    with admin_of(target.node) as admin:
+        target.bridge(topic, source, [topic], into="acme")
+        admin.update_bridge(topic, groups=["shop"])
+        admin.pause_bridge(topic)
+        admin.resume_bridge(topic)
+        admin.promote_bridge(topic, force=True)
+        admin.delete_bridge(topic)
+    wanted = ["create", "update", "pause", "resume", "promote", "promoted", "delete"]
+
+    def steps():
+        return [
+            e["details"].get("operation", e["action"]) for e in acts_of_the_operator(acme, "bridge_change")
+        ]
+
+    target.until(lambda: sorted(steps()) == sorted(wanted))
+    first = acts_of_the_operator(acme, "bridge_change")[0]
+    assert (first["principal"], first["namespace"]) == (f"user:{target.node.admin.user}", "default")
+    assert "password" not in json.dumps(first) and not acts_of_the_operator(zeta, "bridge_change")
+
+
+def test_it_also_shows_acts_on_its_topics_and_sessions(target):
+    vega, api = make_tenant(target.node, "vega"), api_of(target.node)
+    Site(target.served, vega.account()).create("stock")
+    [stored] = [each["topic"] for each in api.listing("/v1/keys/topics") if each["topic"].endswith("/stock")]
+    api.post("/v1/keys/reencrypt", {"topic": stored})
+    target.until(lambda: "topic:stock" in [e["resource"] for e in acts_of_the_operator(vega, "key_change")])
+    ended = []
+    for in_console in (False, True):
+        with Client(vega.connection()) as client:
+            client.describe_topic("stock")
+            sessions = [each for each in api.listing("/v1/sessions") if each.get("realm") == "vega/prod"]
+            session = max(sessions, key=lambda each: each["connected_at_ms"])["id"]
+            if in_console:
+                node = api.get("/v1/node-urls")["node_id"]
+                Visitor(web_of(target.node)).do("DELETE", f"/sessions/{session}", node=node)
+            else:
+                api.delete(f"/v1/sessions/{session}")
+            ended.append(f"session:{session}")
+    target.until(lambda: [e["resource"] for e in acts_of_the_operator(vega, "session_change")] == ended)

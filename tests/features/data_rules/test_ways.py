@@ -1,0 +1,431 @@
+"""A card number takes each way of `ways.py` under each kind of rule, and once without a rule.
+
+After a way in, a consumer looks for it. For a way out, a producer sends it first.
+The analyst, who takes all ways that a user can, has every right but `unmask`.
+"""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from threading import Event
+
+import pytest
+from confluent_kafka import KafkaException, Producer, ShareConsumer
+
+from rivven.types import Operation, ResourceType
+from rivven_client.connection import Connection
+from rivven_client.failures import ClientFailed
+from rivven_client.profile import Profile
+from rivven_connect.config import SourceEntry, section
+from rivven_connect.postgres import source as postgres_source
+from tests.conformance import sharing
+from tests.conformance.client import Client
+from tests.conformance.web import web_of
+from tests.connect.postgres import Postgres
+from tests.console.visitor import Visitor
+from tests.features.caches.test_caches import web
+from tests.features.data_rules.ways import SAMPLES, WAYS
+from tests.features.tiered_storage import backups, tiered
+from tests.features.tiered_storage.conftest import seaweed as seaweed
+from tests.features.transforms import guests
+from tests.features.transforms.modules import import_module
+from tests.features.transforms.runners import CommittedReader, transform_runner
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.connection import Account
+from tests.shipped.tenants import admin_of, api_of, make_tenant
+from tests.shipped.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+CARD = b"4111-1111-1111-1111"
+ORDER = b'{"card":"%s"}' % CARD
+NO_RULE = "no rule"
+KINDS = (NO_RULE, *SAMPLES)
+LAST = b"the last record"
+TIERED = tiered.TIERED | {"encryption_enabled": "false"}
+
+
+class Place:
+    """The root or a namespace of a running broker."""
+
+    def __init__(self, broker, account=None):
+        self.broker, self.account, self.told = broker, account, []
+        with self.admin() as admin, Client(self.connection()) as client:
+            password = admin.api.post("/v1/users", {"name": "analyst"})["password"]
+            rights = {f"{kind}:*": ["*"] for kind in ("topic", "group", "transactional-id")}
+            admin.create_role("analyst", rights)
+            admin.grant("analyst", "user:analyst")
+            client.allow("analyst", Operation.ALL, ResourceType.CLUSTER, "kafka-cluster")
+        self.analyst = Account(
+            "analyst" + "".join((account.user if account else "").partition("@")[1:]), password
+        )
+
+    def admin(self):
+        return admin_of(self.broker, self.account)
+
+    def connection(self, account=None):
+        return self.broker.connection(account=account or self.account)
+
+    def create(self, topics, **settings):
+        with Client(self.connection()) as client:
+            for topic in topics:
+                client.create_topic(topic, **settings)
+
+    def cover(self, topics, *, schema=True):
+        """Give each topic the rule of its kind. Returns what the values of each begin with to be valid."""
+        rules = [
+            {"name": f"rule-{number}", "topics": [topic], "type": kind.split()[0], "config": SAMPLES[kind]}
+            for number, (kind, topic) in enumerate(zip(KINDS, topics, strict=True))
+            if kind != NO_RULE
+        ]
+        prefixes = dict.fromkeys(topics, b"")
+        with self.admin() as admin:
+            for [topic] in (rule["topics"] for rule in rules if rule["type"] == "Validate" and schema):
+                prefixes[topic] = b"\0" + admin.register_schema(f"{topic}-value", "{}", "JSON").to_bytes(4)
+            self.told += admin.api.put("/v1/rules", {"rules": rules})["warnings"]
+        return prefixes
+
+    def produce(self, values, key=b"order"):
+        """A batch for each topic and value. Rules may refuse some."""
+        producer = Producer(self.connection(self.analyst).librdkafka(linger_ms=0))
+        for topic, value in values:
+            producer.produce(topic, value, key)
+            assert not producer.flush(60)
+
+    def fill(self, topics, padding=0, **settings):
+        """Make topics under their rules, and send each the card, and then records that all rules let pass."""
+        self.create(topics, **settings)
+        prefixes = self.cover(topics)
+        self.produce((topic, ORDER) for topic in topics)
+        values = [b'{"note":"%s"}' % text for text in (*[b"x" * 15_000] * padding, LAST)]
+        self.produce(((topic, prefixes[topic] + value) for topic in topics for value in values), b"other")
+
+    def read(self, topics, *, is_whole=lambda _topic, values: LAST in values):
+        """All that the analyst's consumers get of each topic."""
+        with ExitStack() as stack:
+            connection, found = self.connection(self.analyst), []
+            readers = [stack.enter_context(CommittedReader(connection, topic)) for topic in topics]
+            for topic, reader in zip(topics, readers, strict=True):
+                self.broker.until(lambda t=topic, r=reader: is_whole(t, b"".join(r.values())), 120)
+                found.append(b"".join(reader.values()))
+        return found
+
+    def arrived(self, topics):
+        """Like `read`, once a record has arrived in each topic, or its rule is known to have kept it out."""
+
+        def is_settled(topic, values):
+            return values or any(
+                (event["action"], event["resource"]) == ("refuse", f"topic:{topic}")
+                or (f"{topic}-0" in (event["reason"] or "") and "waits for the rule" in event["reason"])
+                for event in trail.events(self.broker)
+            )
+
+        return self.read(topics, is_whole=is_settled)
+
+    def bridge(self, source, topics):
+        name = f"bridge-{topics[0]}"
+        with source.admin() as giver, self.admin() as admin:
+            consent = giver.allow_bridge(name, topics=topics, unmask=["*"])
+            login = source.connection(
+                Account(f"rivven-token:{consent['token_id']}", consent["kafka_password"])
+            )
+            file = login.librdkafka_file(self.broker.directory / "source.properties")
+            self.told.append(admin.create_bridge(name, file, topics=topics)["note"])
+            self.broker.until(lambda: len(admin.bridge_status(name)["mirrors"]) == len(topics))
+
+    def transform(self, inputs, outputs):
+        """A runner that copies as the analyst."""
+        with self.admin() as admin, admin_of(self.broker, self.analyst) as deployer:
+            if not admin.wasm_modules():
+                import_module(admin, guests.copy(), "copy")
+            for each in admin.transforms():
+                admin.delete_transform(each["name"])
+            for one, other in zip(inputs, outputs, strict=True):
+                deployer.deploy_transform(one, input=one, outputs=[other], module="copy", start="earliest")
+        return transform_runner(self.broker, self.broker.directory / f"runner-{inputs[0]}")
+
+
+class World:
+    """Starts each broker when a way needs it."""
+
+    def __init__(self, stack, directory, request):
+        self._stack, self._directory, self._request = stack, directory, request
+        self.places = {}
+
+    def _place(self, name, **extra):
+        if name not in self.places:
+            settings = backups.FEW_PARTITIONS | tiered.QUICK | {"delete.topic.grace.ms": 3_600_000}
+            broker = ShippedBroker(self._directory.mktemp(name), settings=settings, extra=extra)
+            self.places[name] = Place(self._stack.enter_context(broker.unharmed()))
+        return self.places[name]
+
+    @property
+    def home(self):
+        return self._place("home")
+
+    @property
+    def away(self):
+        return self._place("away")
+
+    @property
+    def seaweed(self):
+        return self._request.getfixturevalue("seaweed")
+
+    @property
+    def backed_up(self):
+        if "backed-up" not in self.places:
+            self.remote = self.seaweed.settings(backup=True, backup_interval=0.5)
+        return self._place("backed-up", **backups.backed_up(self.remote))
+
+
+def named(pattern):
+    return [pattern.format(number) for number in range(len(KINDS))]
+
+
+# -- ways in -------------------------------------------------------------------------------------------------
+
+
+def empty_topics(place, pattern, **settings):
+    place.create(topics := named(pattern), **settings)
+    place.cover(topics)
+    return topics
+
+
+def produce(w):
+    """A connection's later requests for a topic take a shorter path than its first."""
+    topics = empty_topics(w.home, "produce-{}")
+    w.home.produce((topic, ORDER) for topic in topics for _ in range(4))
+    return w.home.arrived(topics)
+
+
+def transaction(w):
+    topics = empty_topics(w.home, "transaction-{}")
+    producer = Producer(w.home.connection(w.home.analyst).librdkafka(transactional_id="analyst"))
+    producer.init_transactions(60)
+    for topic in topics:
+        producer.begin_transaction()
+        producer.produce(topic, ORDER)
+        try:
+            producer.commit_transaction(60)
+        except KafkaException:
+            producer.abort_transaction(60)
+    return w.home.arrived(topics)
+
+
+def console_produce(w):
+    visitor = Visitor(web_of(w.home.broker).as_user(w.home.analyst))
+    for topic in (topics := empty_topics(w.home, "console-produce-{}")):
+        visitor.ask("POST", f"/topics/{topic}/messages", value={"text": ORDER.decode()})
+    return w.home.arrived(topics)
+
+
+def cache_put(w):
+    topics = empty_topics(w.home, "cache.put-{}", cleanup_policy="compact,delete")
+    with web(w.home.broker, w.home.analyst) as http:
+        for topic in topics:
+            http.put(f"/v1/caches/{topic.removeprefix('cache.')}/order?ttl=1h", content=ORDER)
+    return w.home.arrived(topics)
+
+
+def transform_output(w):
+    w.home.create(inputs := named("to-output-{}"))
+    w.home.produce((topic, ORDER) for topic in inputs)
+    with w.home.transform(inputs, topics := empty_topics(w.home, "output-{}")):
+        return w.home.arrived(topics)
+
+
+def source(w):
+    w.home.cover(topics := named("shop{}.public.orders"))
+    login = Connection(Profile("test", w.home.connection(w.home.analyst).librdkafka()))
+    with Postgres() as postgres, ThreadPoolExecutor(len(topics)) as pool, ExitStack() as stack:
+        postgres.execute("create table orders (id int primary key, card text)")
+        postgres.execute("insert into orders values (1, %s)", [CARD.decode()])
+        block = {"connector": "postgres-cdc", "config": postgres.source_config("postgres", ["orders"])}
+        stack.callback((stop := Event()).set)
+        for name in named("shop{}"):
+            pool.submit(postgres_source.run, name, section(block, SourceEntry), login, stop)
+        with Client(w.home.connection()) as client:
+            until(lambda: not any(client.describe_topic(topic).error_code for topic in topics))
+        return w.home.arrived(topics)
+
+
+def bridge_in(w, pattern="bridge-in-{}", *, same_rule=False):
+    w.away.create(topics := named(pattern))
+    with w.away.admin() as admin:
+        admin.apply_data_rules([])
+    w.away.produce((topic, ORDER) for topic in topics)
+    if same_rule:
+        w.away.cover(topics, schema=False)
+    w.home.cover(topics)
+    w.home.bridge(w.away, topics)
+    found = w.home.arrived(topics)
+    with w.home.admin() as admin:
+        admin.delete_bridge(f"bridge-{topics[0]}")
+    return found
+
+
+def bridge_in_with_the_same_rule_at_the_source(w):
+    return bridge_in(w, "same-rule-{}", same_rule=True)
+
+
+# -- ways out ------------------------------------------------------------------------------------------------
+
+
+def fetch(w):
+    w.home.fill(topics := named("fetch-{}"))
+    return w.home.read(topics)
+
+
+def share_group(w):
+    w.home.fill(topics := named("share-{}"))
+    with Client(w.home.connection()) as client:
+        assert sharing.configure(client, "sharers", auto_offset_reset="earliest") == 0
+    found = dict.fromkeys(topics, b"")
+    with ShareConsumer(w.home.connection(w.home.analyst).librdkafka(group_id="sharers")) as consumer:
+        consumer.subscribe(topics)
+
+        def has_all():
+            for message in consumer.poll(0.2):
+                found[message.topic()] += message.value()
+            return all(LAST in values for values in found.values())
+
+        until(has_all)
+    return list(found.values())
+
+
+def console_search(w):
+    w.home.fill(topics := named("console-search-{}"))
+    visitor = Visitor(web_of(w.home.broker).as_user(w.home.analyst))
+    return [
+        json.dumps([*visitor.pages(topic)]).encode() + CARD * len(visitor.found(topic, text=CARD.decode()))
+        for topic in topics
+    ]
+
+
+def cache_get(w):
+    w.home.fill(topics := named("cache.get-{}"), cleanup_policy="compact,delete")
+    with web(w.home.broker, w.home.analyst) as http:
+        answers = [http.get(f"/v1/caches/{topic.removeprefix('cache.')}/order") for topic in topics]
+    assert {answer.status_code for answer in answers} == {200, 404}
+    return [answer.content for answer in answers]
+
+
+def rules_test(w):
+    """Without any rule, for an administrator: the trial must still show only what its caller may see."""
+    w.home.fill(topics := named("trial-{}"))
+    with admin_of(w.home.broker, w.home.analyst) as admin:
+        operator = f"user:{w.home.broker.admin.user}"
+        return [json.dumps(admin.try_data_rules(topic, [], as_=operator)).encode() for topic in topics]
+
+
+def rules_scan(w):
+    w.home.fill(topics := named("scan-{}"))
+    api = api_of(w.home.broker, w.home.analyst)
+    found = [api.get(f"/v1/rules/scan/{topic}")["findings"] for topic in topics]
+    return [CARD * any(each["pattern"] == "credit_card" for each in findings) for findings in found]
+
+
+def transform_input(w):
+    w.home.fill(inputs := named("input-{}"))
+    w.home.create(outputs := named("from-input-{}"))
+    with w.home.transform(inputs, outputs):
+        return w.home.read(outputs)
+
+
+def import_(w):
+    acme, zeta = (
+        Place(w.home.broker, make_tenant(w.home.broker, name).account()) for name in ("acme", "zeta")
+    )
+    acme.fill(topics := named("export-{}"))
+    with acme.admin() as exporter, zeta.admin() as importer:
+        for topic in topics:
+            exporter.export_topic(topic, to="zeta/prod")
+            importer.import_topic(f"acme/prod/{topic}", alias=topic)
+    zeta.analyst = zeta.account  # Not even the importer's administrator lifts a mask.
+    return zeta.read(topics)
+
+
+def bridge_out(w):
+    w.home.fill(topics := named("bridge-out-{}"))
+    w.away.bridge(w.home, topics)
+    found = w.away.read(topics)
+    with w.away.admin() as admin:
+        admin.delete_bridge(f"bridge-{topics[0]}")
+    return found
+
+
+def log_dump(w):
+    w.home.fill(topics := named("dump-{}"))
+    with Client(w.home.connection()) as client:
+        folders = [w.home.broker.data / f"partitions/{client.topic_id(topic)}-0" for topic in topics]
+    dumps = [execute([RIVVEN, "log", "dump", "--records", *folder.glob("*.log")]) for folder in folders]
+    assert all(LAST.decode() in each.stdout for each in dumps)
+    w.home.told.append(dumps[0].stderr)
+    return [each.stdout.encode() for each in dumps]
+
+
+def tier(place, pattern):
+    """Topics, with their ids, whose first segments are only in the bucket."""
+    place.fill(topics := named(pattern), padding=3, **TIERED)
+    with Client(place.connection()) as client:
+        ids = [client.topic_id(topic) for topic in topics]
+    place.broker.until(lambda: all(tiered.segments(place.broker, each)[0] > 0 for each in ids))
+    return topics, ids
+
+
+def fetch_from_the_bucket(w):
+    return w.backed_up.read(tier(w.backed_up, "tiered-{}")[0])
+
+
+def objects_in_the_bucket(w):
+    _, ids = tier(w.backed_up, "objects-{}")
+    return [b"".join(map(w.seaweed.read, backups.pieces(w.seaweed, w.remote, each))) for each in ids]
+
+
+def restore(w):
+    node = w.backed_up.broker
+    w.backed_up.fill(topics := named("restore-{}"))
+    backups.wait_for_backup(node)
+    node.stop()
+    keyring = backups.lose_disks(node, node.directory / "kept")
+    assert backups.restore(node, "--keyring", keyring).facts["restored"]
+    node.start()
+    return w.backed_up.read(topics)
+
+
+def undone_deletion(w):
+    """The analyst tries a name that no rule covers first."""
+    w.home.fill(topics := named("undone-{}"))
+    restored = []
+    with admin_of(w.home.broker, w.home.analyst) as analyst:
+        for topic in topics:
+            analyst.delete_topic(topic)
+            try:
+                restored.append(analyst.restore_topic(topic, new_name=f"free-{topic}")["topic"])
+            except ClientFailed:
+                restored.append(analyst.restore_topic(topic)["topic"])
+    return w.home.read(restored)
+
+
+# -- the matrix ----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory, request):
+    with ExitStack() as stack:
+        yield (made := World(stack, tmp_path_factory, request))
+        for place in made.places.values():
+            assert CARD.decode() not in place.broker.logged() + json.dumps(trail.events(place.broker))
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_each_rule_holds_or_the_operator_is_told(world, way):
+    for place in world.places.values():
+        place.told.clear()
+    take = globals()["import_" if way == "import" else way.replace(",", "").replace(" ", "_")]
+    found, limits = dict(zip(KINDS, take(world), strict=True)), dict(WAYS[way].limits)
+    assert {kind for kind in KINDS if CARD in found[kind]} == {NO_RULE, *limits}
+    told = "\n".join(text for place in world.places.values() for text in place.told)
+    assert all(words in told for words in limits.values()), told

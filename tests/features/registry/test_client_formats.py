@@ -1,0 +1,341 @@
+"""The SDK's formats with schemas, against a broker and against confluent-kafka's serializers."""
+
+import asyncio
+import json
+import socket
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+
+import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
+from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+from pydantic import BaseModel, Field
+
+import rivven_client
+from rivven.testing import Broker
+from rivven_client import Avro, BadValue, JsonSchema, NotAllowed, Payloads, Protobuf, Refused, Unavailable
+from rivven_client.registry import RegistryApi
+from rivven_client.sync import Admin, Cache, Consumer, Producer
+from rivven_keys.keyring_file import keyring_at
+from tests.features.data_rules import samples
+from tests.features.data_rules.samples import ID, ORDER, ORDER_JSON, TEA, generated, record
+
+pytestmark = pytest.mark.slow
+
+SECRET = "4111-canary"
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with Broker(tls=True, users={"shop": "pw"}) as running:
+        yield running
+
+
+@pytest.fixture
+def login(broker):
+    return broker.settings_for("rivven")
+
+
+@pytest.fixture
+def theirs(broker):
+    with SchemaRegistryClient(broker.settings_for("confluent-registry")) as client:
+        yield client
+
+
+@pytest.fixture
+def topic(request):
+    return request.node.name.replace("[", "-").rstrip("]")
+
+
+def send(login, topic, values, *sent, **options):
+    with Producer(**({} if values is None else {"values": values}), **login) as producer:
+        for value in sent:
+            producer.send(topic, value, **options)
+
+
+def read(login, topic, values, count=1):
+    with Consumer(topic, values=values, **login) as consumer:
+        return [next(consumer).value for _ in range(count)]
+
+
+def pair(kind, registry, options, conf):
+    """A value, our format, and their serializer and deserializer."""
+    if kind in ("avro", "bytes"):
+        text, value = json.dumps(ORDER), TEA | {"item": "green tea"}  # Theirs reads nothing below six bytes.
+        if kind == "bytes":
+            text, value = '"bytes"', b"\xff\0 and more"
+        return (
+            value,
+            Avro(text, **options),
+            AvroSerializer(registry, text, conf=conf),
+            AvroDeserializer(registry),
+        )
+    if kind == "json":
+        text = json.dumps(ORDER_JSON)
+        reader = JSONDeserializer(text, schema_registry_client=registry)
+        return TEA, JsonSchema(text, **options), JSONSerializer(text, registry, conf=conf), reader
+    made = generated("Order" if kind == "protobuf" else "Refund.Line")
+    value = made(id=7, to={"city": "Köln"}) if kind == "protobuf" else made(id=7)
+    reader = ProtobufDeserializer(made, schema_registry_client=registry)
+    return value, Protobuf(made, **options), ProtobufSerializer(made, registry, conf), reader
+
+
+@pytest.mark.parametrize("place", ["prefix", "header"])
+@pytest.mark.parametrize("kind", ["avro", "bytes", "json", "protobuf", "nested"])
+def test_each_reads_what_the_other_wrote(broker, login, theirs, topic, kind, place):
+    conf = {"schema.id.serializer": header_schema_id_serializer} if place == "header" else {}
+    value, ours, serialize, deserialize = pair(kind, theirs, {"id_in": place}, conf)
+    send(login, topic, ours, value)
+    context = SerializationContext(topic, MessageField.VALUE, [])
+    send(login, topic, None, serialize(value, context), headers=context.headers)
+    assert read(login, topic, ours, 2) == [value, value]
+    first, second = broker.records(topic)
+    assert (
+        deserialize(first.value, SerializationContext(topic, MessageField.VALUE, list(first.headers)))
+        == value
+    )
+    assert (first.value, first.headers) == (second.value, second.headers)
+    assert theirs.get_versions(f"{topic}-value") == [1]
+
+
+def test_a_reader_gets_other_versions_in_its_own_shape(login, topic):
+    send(login, topic, Avro(ORDER), TEA)
+    send(login, topic, Avro(samples.ORDER_WITH_NOTE), TEA | {"note": "hot"}, None)
+    newer = [TEA | {"note": "none"}, TEA | {"note": "hot"}, None]
+    assert read(login, topic, Avro(samples.ORDER_WITH_NOTE), 3) == newer
+    assert read(login, topic, Avro(ORDER), 2) == [TEA, TEA]
+    assert read(login, topic, Avro(), 2) == [TEA, newer[1]]
+    with pytest.raises(Refused, match="price"):
+        send(login, topic, Avro(samples.ORDER_WITH_PRICE), TEA | {"price": 1})
+
+
+def test_a_model_may_gain_a_field_with_a_default(broker, login, theirs, topic):
+    class Order(BaseModel):
+        number: int = Field(alias="id")
+
+    class Later(Order):
+        note: str = "none"
+
+    send(login, topic, JsonSchema(Order), Order(id=1), Later(id=2, note="not in the schema"))
+    send(login, topic, JsonSchema(Later), Later(id=3, note="hot"))
+    assert read(login, topic, JsonSchema(Later), 3) == [Later(id=1), Later(id=2), Later(id=3, note="hot")]
+    context = SerializationContext(topic, MessageField.VALUE)
+    deserialize = JSONDeserializer(None, schema_registry_client=theirs)
+    assert deserialize(broker.records(topic)[2].value, context) == {"id": 3, "note": "hot"}
+
+
+def test_references_are_registered_first(broker, login, theirs, topic):
+    city = {"type": "enum", "name": "City", "namespace": "geo", "symbols": ["ROME"]}
+    address = record("Address", {"name": "city", "type": "geo.City"})
+    parcel = record(
+        "Parcel", {"name": "to", "type": "Address"}, {"name": "back", "type": ["null", "Address"]}
+    )
+    value = {"to": {"city": "ROME"}, "back": {"city": "ROME"}}
+    references = {"shop.Address": address, "geo.City": city}
+    send(login, topic, Avro(parcel, references=references, reference_subjects={"geo.City": "cities"}), value)
+    assert read(login, topic, Avro()) == [value]
+    context = SerializationContext(topic, MessageField.VALUE)
+    assert AvroDeserializer(theirs)(broker.records(topic)[0].value, context) == value
+    assert [each.subject for each in theirs.get_latest_version("shop.Address").schema.references] == [
+        "cities"
+    ]
+    wrapped = JsonSchema({"items": {"$ref": "order.json"}}, references={"order.json": ORDER_JSON})
+    send(login, f"{topic}-2", wrapped, [TEA])
+    assert read(login, f"{topic}-2", wrapped) == [[TEA]]
+    with pytest.raises(Refused, match="/0/id"):
+        send(login, f"{topic}-2", wrapped, [{}])
+
+
+def test_subjects_contexts_and_keys(login, theirs, topic):
+    for subject in ("{record}", "{topic}-{record}"):
+        send(login, topic, Avro(ORDER, subject=subject), TEA)
+    assert {"shop.Order", f"{topic}-shop.Order"} <= set(theirs.get_subjects())
+    assert read(login, topic, Avro(), 2) == [TEA, TEA]
+    send(login, f"{topic}-2", Avro(record("Other", ID), subject=":.trial:{topic}-value"), {"id": 1})
+    assert read(login, f"{topic}-2", Avro(subject=":.trial:{topic}-value")) == [{"id": 1}]
+    keys = Avro('"string"').for_topic(topic, key=True, **login)
+    assert AvroDeserializer(theirs)(keys.dump("k"), SerializationContext(topic, MessageField.KEY)) == "k"
+    assert keys.load(keys.dump("k")) == "k"
+
+
+async def test_registration_can_be_left_to_an_administrator(login, topic):
+    async with rivven_client.Producer(values=Avro(ORDER, register=False), **login) as producer:
+        with pytest.raises(Refused, match="register=False"):
+            await producer.send(topic, TEA)
+        admin = rivven_client.Admin(**login)
+        number = await admin.register_schema(f"{topic}-value", json.dumps(ORDER))
+        assert (await producer.send(topic, TEA)).offset == 0
+    subject = f"{topic}-value"
+    assert (await admin.schema(subject))["schema"] == (await admin.schema_by_id(number))["schema"]
+    assert "price" in (await admin.check_schema(subject, json.dumps(samples.ORDER_WITH_PRICE)))[0]
+    await admin.set_compatibility("none", subject)
+    assert (await admin.compatibility(subject), await admin.compatibility()) == ("NONE", "BACKWARD")
+    assert await admin.schema_versions(subject) == await admin.delete_schema(subject, permanent=True) == [1]
+    assert await admin.subjects(topic, deleted=True) == []
+
+
+@pytest.mark.parametrize(
+    ("values", "value", "named"),
+    [
+        (lambda: Avro(ORDER), {"id": SECRET, "item": "tea"}, "Order.id"),
+        (lambda: Avro(ORDER), {"id": 1}, "Order.item"),
+        (lambda: Avro(ORDER), TEA | {"card": SECRET}, "card"),
+        (lambda: Avro(samples.ORDER_WITH_PRICE), TEA | {"price": 2**40}, "Order.price"),
+        (lambda: JsonSchema(ORDER_JSON), {"id": SECRET}, "/id"),
+        (lambda: Protobuf(generated("Order")), {"id": SECRET}, "shop.Order"),
+        (Avro, TEA, "only reads"),
+    ],
+)
+def test_a_value_that_does_not_fit_names_the_field_and_not_itself(login, values, value, named):
+    with pytest.raises(Refused, match=named) as raised:
+        send(login, "unfit", values(), value)
+    assert SECRET not in str(raised.value)
+
+
+def test_bad_records_are_told_one_by_one(broker, login, topic):
+    made = generated("Order")
+    send(login, topic, Protobuf(made), made(id=1))
+    send(login, topic, Protobuf(generated("Refund.Line")), generated("Refund.Line")(id=2))
+    send(login, topic, Avro(ORDER, subject="{record}"), TEA)
+    send(login, topic, None, b"plain", b"\0\0\1\0\0\0", broker.records(topic)[0].value + b"\xff")
+    send(login, topic, Protobuf(made), made(id=3), headers={"__value_schema_id": b"of another record"})
+    with Consumer(topic, values=Protobuf(made), **login) as consumer:
+        assert next(consumer).value == made(id=1)
+        for stored in broker.records(topic)[1:6]:
+            with pytest.raises(BadValue) as raised:
+                next(consumer)
+            assert raised.value.record.value == stored.value
+        assert next(consumer).value == made(id=3)
+
+
+def test_a_cache_has_the_subject_of_its_topic(login, theirs):
+    Admin(**login).create_cache("carts", ttl=timedelta(hours=1))
+    Cache("carts", values=Avro(ORDER), **login).put("ann", TEA)
+    assert Cache("carts", values=Avro(samples.ORDER_WITH_NOTE), **login).get("ann") == TEA | {"note": "none"}
+    assert theirs.get_versions("cache.carts-value") == [1]
+
+
+def test_a_reader_keeps_few_schemas_and_fetches_the_others_again(login, topic, monkeypatch):
+    monkeypatch.setattr("rivven_client.schema_formats.SCHEMAS_KEPT", 1)
+    old, new = (Avro(each).for_topic(topic, **login).dump(TEA) for each in (ORDER, samples.ORDER_WITH_NOTE))
+    reader = Avro(ORDER).for_topic(topic, **login)
+    assert [reader.load(old), reader.load(new)] == [TEA, TEA]
+    monkeypatch.setattr(RegistryApi, "by_id", lambda *_: pytest.fail("asked"))
+    assert reader.load(new) == TEA
+    with pytest.raises(pytest.fail.Exception):
+        reader.load(old)
+
+
+def test_a_transaction_does_not_commit_without_a_record_whose_schema_was_refused(broker, login, topic):
+    send(login, topic, Avro(ORDER), TEA)
+    priced = Avro(samples.ORDER_WITH_PRICE)
+    producer = Producer(values=priced, transactional_id=topic, **login)
+    with producer, pytest.raises(Refused, match="price"), producer.transaction():
+        producer.send(f"{topic}-2", TEA | {"price": 1})
+        with suppress(Refused):
+            producer.send(topic, TEA | {"price": 1})
+    assert broker.records(f"{topic}-2") == []
+
+
+class RegistryGate:
+    """A port before the registry that holds connections, and then lets them through or drops them."""
+
+    def __init__(self, listener, url):
+        self.url = f"https://127.0.0.1:{listener.getsockname()[1]}"
+        self.reached, self.decided, self.passes = threading.Event(), threading.Event(), False
+        self._target = "127.0.0.1", int(url.rpartition(":")[2])
+        threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
+
+    def _accept(self, listener):
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as near:
+                    self.reached.set()
+                    if self.decided.wait(60) and self.passes:
+                        with socket.create_connection(self._target) as far:
+                            threading.Thread(target=self._copy, args=(far, near), daemon=True).start()
+                            self._copy(near, far)
+
+    def _copy(self, source, sink):
+        with suppress(OSError):
+            while data := source.recv(65536):
+                sink.sendall(data)
+
+
+@contextmanager
+def gated(login):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        gate = RegistryGate(listener, login["admin_url"])
+        try:
+            yield gate, login | {"admin_url": gate.url}
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+@pytest.fixture(params=["plain", "sealed"])
+def sealing(request, tmp_path):
+    if request.param == "plain":
+        return {}
+    keyring = keyring_at(tmp_path / "keys" / "keyring")
+    keyring.create()
+    return {"payloads": Payloads(keyring)}
+
+
+async def test_a_producer_waits_for_the_registry_beside_the_loop(login, topic):
+    with gated(login) as (gate, through):
+        async with rivven_client.Producer(values=Avro(ORDER), **through) as producer:
+            waiting = [producer.send(topic, TEA) for _ in range(20)]
+            assert await asyncio.to_thread(gate.reached.wait, 60)
+            assert not any(each.done() for each in waiting)
+            gate.decided.set()
+            assert {type(each) for each in await asyncio.gather(*waiting, return_exceptions=True)} == {
+                Unavailable
+            }
+            gate.passes, value, waiting = True, dict(TEA), []
+            for value["id"] in range(20):
+                waiting.append(producer.send(topic, value))
+            await asyncio.gather(*waiting)
+    assert [each["id"] for each in read(login, topic, Avro(), 20)] == list(range(20))
+
+
+async def test_a_consumer_passes_no_record_over_while_the_registry_is_away(login, topic, sealing):
+    Admin(**login).create_topic(topic)
+    login |= sealing
+    with gated(login) as (gate, through):
+        async with rivven_client.Consumer(topic, group=topic, values=Avro(), **through) as consumer:
+            send(login, topic, Avro(ORDER), *(TEA | {"id": number} for number in range(3)))
+            first = asyncio.ensure_future(anext(consumer))
+            assert await asyncio.to_thread(gate.reached.wait, 60)
+            assert not first.done()
+            gate.decided.set()
+            with pytest.raises(Unavailable, match="registry"):
+                await first
+            with pytest.raises(Unavailable, match="registry"):
+                await anext(consumer)
+            await consumer.commit()
+            assert await consumer.lag() == {(topic, 0): 3}
+            gate.passes = True
+            assert [(await anext(consumer)).value["id"] for _ in range(3)] == [0, 1, 2]
+
+
+def test_a_token_is_a_login_and_a_wrong_password_is_none(broker, login, topic):
+    send(broker.settings_for("rivven", expires_in=600), topic, Avro(ORDER), TEA)
+    with pytest.raises(NotAllowed):
+        Avro(ORDER).for_topic(topic, **login | {"auth": ("shop", "wrong")}).dump(TEA)
+
+
+def test_what_is_missing_is_named(login, monkeypatch):
+    with pytest.raises(Refused, match="admin_url"):
+        Producer(values=Avro(ORDER), **login | {"admin_url": ""})
+    with pytest.raises(Refused, match="no Avro schema"):
+        Avro(record("Parcel", {"name": "to", "type": "Address"}))
+    with pytest.raises(Refused, match="no JSON Schema"):
+        JsonSchema({"$ref": "other.json"})
+    monkeypatch.setitem(sys.modules, "fastavro", None)
+    with pytest.raises(Refused, match="extra `avro`"):
+        Avro(ORDER)

@@ -1,0 +1,211 @@
+"""HTTP requests that are generated from the catalogues of the Admin API and the console."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from functools import cache
+from urllib.parse import quote, urlencode
+
+from rivven.api.rules import Reach
+from rivven.app.routes import all_routes
+from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.routes import Route
+from rivven.http.console.catalogue import console_routes
+from rivven_keys.wasm_signatures import split
+from tests.features.tenants.isolation.aims import Ids, by_chance
+from tests.features.tenants.isolation.modules import module
+from tests.features.tenants.isolation.route_cases import (
+    ALSO_THE_OPERATORS,
+    CASES,
+    LEFT_OUT,
+    OPERATORS,
+    TRAILS,
+    VALUES,
+)
+
+CONSOLE = "/console/api"
+_NO_IDS = Ids()
+_MOUNT = re.compile(r"/v1/tenants/\{tenant\}(/namespaces/\{namespace\})?(?=/)")
+
+
+@dataclass(frozen=True)
+class Listed:
+    """A route without its mounts. `prefix` is empty in the Admin API."""
+
+    row: Route
+    prefix: str
+    key: str
+    """What `route_cases` calls it."""
+
+    @property
+    def operators(self):
+        return self.key in OPERATORS
+
+    @property
+    def manages_tenants(self):
+        """Whether the operator may use it to look into a tenant, or to change one."""
+        return self.operators or self.row.operator is not None or self.key in ALSO_THE_OPERATORS
+
+    @property
+    def shows_a_trail(self):
+        return self.key in TRAILS
+
+    @property
+    def reads(self):
+        return self.row.method == "GET"
+
+    def paths(self):
+        """The route's own path, and all mounts that it could have, whether the broker serves them or not."""
+        path = self.row.path
+        if self.prefix or self.operators or not path.startswith("/v1/") or "{tenant}" in path:
+            return [self.prefix + path]
+        tenant = "/v1/tenants/{tenant}"
+        return [
+            mount + path.removeprefix("/v1") for mount in ("/v1", tenant, tenant + "/namespaces/{namespace}")
+        ]
+
+    def fields(self):
+        """The names of the parameters and of all fields in the query and the body that can hold a text."""
+        models = [model for model in (self.row.query, self.row.request) if model]
+        texts = [name for model in models for name in _texts(model)]
+        return [*self.row.parameters, *texts]
+
+    def varies_in(self, path, aim):
+        """Equal for aims that give the same request, whatever the ids happen to be."""
+        uses_ids, shares = (word in repr(CASES.get(self.key)) for word in ("{ids.", "{other}"))
+        return repr(self.request(path, replace(aim, ids=_NO_IDS), "a/b")), (
+            uses_ids and id(aim.ids),
+            shares and aim.own,
+        )
+
+    def request(self, path, aim, realm, other="nobody/prod", url=""):
+        """The URL and the body. `realm` fills the tenant and the namespace of the path."""
+        tenant, _, namespace = realm.partition("/")
+        place = {name: value for name, value in (("tenant", tenant), ("namespace", namespace)) if value}
+        known = place | VALUES | CASES.get(self.key, {})
+        words = {"name": aim.name, "ids": aim.ids, "realm": realm, "url": url}
+        words["other"], _, words["other_namespace"] = other.partition("/")
+
+        def filled(model):
+            names = model.model_fields if model else ()
+            # Without a namespace, a grouping is about the whole tenant, where a role's name is shared.
+            required = [name for name in names if name in place or model.model_fields[name].is_required()]
+            given = [name for name in (required if aim.null else names) if name in known]
+            return {name: _formatted(known[name], words) for name in given}
+
+        target = re.sub(r"\{(\w+)\}", lambda found: quote(_formatted(known[found[1]], words), safe=""), path)
+        query = urlencode(filled(self.row.query), doseq=True)
+        body = urlencode(CASES[self.key]).encode() if self.row.oauth_form else filled(self.row.request)
+        if self.row.reads_body:
+            body = module(aim.name, 2)
+        return target + (query and f"?{query}"), None if self.reads else body
+
+
+class _Unused:
+    """Stands for the services that rows keep for their handlers. No handler runs here."""
+
+    def __getattr__(self, _name):
+        return self
+
+    def __call__(self, *_given, **_named):
+        return self
+
+
+@cache
+def catalogue():
+    """Building the rows calls no service, so none has to run."""
+    rows = all_routes(_Unused(), OpenApiDocument())
+    paths = {(row.method, row.path) for row in rows}
+    unmounted = [
+        row
+        for row in rows
+        if not _MOUNT.match(row.path) or (row.method, _MOUNT.sub("/v1", row.path)) not in paths
+    ]
+    listed = [Listed(row, "", f"{row.method} {row.path}") for row in unmounted]
+    for row in console_routes(unmounted, _Unused(), _Unused(), 1):
+        shared = (row.method, row.path) in paths
+        listed.append(Listed(row, CONSOLE, f"{row.method} {'' if shared else CONSOLE}{row.path}"))
+    return listed
+
+
+def unclassified(listed):
+    """What the author of a new route or field has to add to `route_cases`."""
+    for route in listed:
+        if route.key not in CASES and not route.operators:
+            if route.row.reach is Reach.OPERATOR:
+                yield f'Add "{route.key}" to OPERATORS.'
+            else:
+                yield f'Add "{route.key}" to CASES, with the values that let it succeed beyond VALUES.'
+        elif route.operators != (route.row.reach is Reach.OPERATOR):
+            yield f"{route.key} has the reach {route.row.reach.name}, and is listed otherwise."
+        else:
+            known = {"tenant", "namespace", *VALUES, *CASES.get(route.key, ()), *LEFT_OUT}
+            for name in route.row.parameters if route.operators else route.fields():
+                if name not in known:
+                    yield f'{route.key} takes "{name}". Add it to VALUES, its case, or LEFT_OUT.'
+    for key in (CASES.keys() | OPERATORS) - {route.key for route in listed}:
+        yield f'There is no route "{key}". Remove it.'
+
+
+@cache
+def _texts(model):
+    properties = model.model_json_schema().get("properties", {})
+    return [name for name, schema in properties.items() if re.search(r"string|object|\$ref", repr(schema))]
+
+
+def _formatted(value, words):
+    if isinstance(value, dict):
+        return {key: _formatted(inner, words) for key, inner in value.items()}
+    if isinstance(value, list):
+        return [_formatted(inner, words) for inner in value]
+    return value.format(**words) if isinstance(value, str) else value
+
+
+_CHANCE = re.compile(
+    r".*_(at|until|for)_ms|created_ms|signature|time(stamp)?(_ms)?|instance|cluster_id|producer_id|session"
+    r"|at_ms|token|kafka_password|password|access_token|felix_token|expires_in|kid|x|key_id|pem|rate"
+    r"|statement"
+)
+
+
+_MEASURED = re.compile(r"request|seconds|fetched|storage|connections|groups|transactional_ids")
+"""Figures of usage that count time or repeated requests, or that are measured once a second."""
+
+
+def comparable(value):
+    """JSON without what differs between any two brokers."""
+    if isinstance(value, dict):
+        if isinstance(used := value.get("used"), dict):
+            value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
+        return {key: None if _CHANCE.fullmatch(key) else comparable(inner) for key, inner in value.items()}
+    if isinstance(value, list):
+        return sorted((comparable(inner) for inner in value), key=repr)
+    if isinstance(value, str):
+        if value.startswith("rivven_"):  # A line of metrics.
+            name, _, figure = value.rpartition(" ")
+            return name if _MEASURED.search(name.partition("{")[0]) else (name, figure)
+        return by_chance(value)
+    return value
+
+
+def without_the_chain(event):
+    """An audit event without its place in the trail, the count of repeats, and a guessed serial number."""
+    kept = {key: value for key, value in event.items() if key not in ("sequence", "previous", "signature")}
+    kept["details"] = {
+        key: value for key, value in event.get("details", {}).items() if key not in ("count", "key", "serial")
+    }
+    # A Kafka request's id ends in the client's own correlation id.
+    kept["request_id"] = re.sub(r"^(req-.*)-[0-9]+$", r"\1", event["request_id"] or "")
+    kept["resource"] = re.sub(r"(?<=^exchanged-token:).*", "*", event["resource"] or "")
+    if kept["details"].get("operator"):  # The request that makes the first tenant still has a counted id.
+        del kept["request_id"]
+    return kept
+
+
+def content_of(answer):
+    """The JSON of an answer, or else the lines of its text."""
+    if answer.headers.get("content-type") == "application/wasm":  # Each broker signs with its own key.
+        return repr(split(answer.text).code)
+    is_json = "json" in answer.headers.get("content-type", "")
+    return answer.json if is_json else answer.text.decode().splitlines()

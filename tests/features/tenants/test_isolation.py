@@ -1,0 +1,77 @@
+"""What somebody sees is the same alone and beside a neighbour, and the neighbour notices nothing.
+
+The requests are generated from the declarations of all messages and from the catalogues of all routes.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.features.tenants.isolation.guards import GUARDS
+from tests.features.tenants.isolation.world import Pair, answers_alone, broker_for, findings, never_succeeded
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+
+PAIRS = {
+    "tenants": Pair("acme/prod", "tenant", "zeta/prod"),
+    "root beside tenant": Pair("", "operator", "acme/prod"),
+    "namespaces": Pair("acme/prod", "namespace", "acme/dev"),
+    "tenant beside root": Pair("acme/prod", "tenant", ""),
+    "readonly": Pair("", "readonly", "acme/prod"),
+    "tenants while partitions move": Pair("acme/prod", "tenant", "zeta/prod", moving=True),
+    "root beside tenant while partitions move": Pair("", "operator", "acme/prod", moving=True),
+}
+IN_CI = ("tenants", "root beside tenant")
+
+
+@pytest.fixture
+def worlds(tmp_path):
+    """A directory in memory if there is room, because thousands of changes would each wait for a sync."""
+    if not os.access("/dev/shm", os.W_OK) or shutil.disk_usage("/dev/shm").free < 4 << 30:
+        yield tmp_path
+        return
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        yield Path(directory)
+
+
+def marks_of(name):
+    return [pytest.mark.nightly] * (name not in IN_CI) + [pytest.mark.cluster] * PAIRS[name].moving
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=marks_of(name)) for name in PAIRS])
+def test_a_neighbour_changes_no_answer_and_notices_nothing(worlds, name):
+    pair = PAIRS[name]
+    with broker_for(pair, worlds / "world-alone") as broker:
+        alone = list(answers_alone(broker, pair))
+        broker.end()
+    with broker_for(pair, worlds / "world-beside") as broker:
+        found = list(findings(broker, pair, alone))
+        broker.end()
+
+    assert not found, "\n".join(found[:20])
+    if pair.rank == "tenant":
+        assert not never_succeeded(alone), (
+            "Give these what they need in route_cases.py, kafka.py or party.py."
+        )
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("name", GUARDS)
+def test_a_missing_guard_is_found(tmp_path, worlds, name):
+    guard, pair = GUARDS[name][0], PAIRS[GUARDS[name][1]]
+    program = guard.switched_off(tmp_path)
+    with (
+        broker_for(pair, worlds / "world-alone", program) as one,
+        broker_for(pair, worlds / "world-beside", program) as other,
+        closing(answers_alone(one, pair)) as alone,
+        closing(findings(other, pair, alone)) as found,
+    ):
+        first = next(found, None)
+    print(first)
+    assert first, f"Nothing shows that {name} is missing."

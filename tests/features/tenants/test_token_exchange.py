@@ -1,0 +1,501 @@
+"""Tenants' identity providers and token exchange. The providers are the test's own, on 127.0.0.1."""
+
+import subprocess
+import time
+from copy import deepcopy
+from types import SimpleNamespace
+
+import jwt
+import pytest
+from confluent_kafka import Producer
+
+from rivven.errors import ErrorCode as E
+from rivven_client.admin import path
+from rivven_client.failures import ClientFailed
+from tests.conformance.client import Client, batch, fresh
+from tests.features.tenants.exchanging import (
+    EXTRA,
+    LISTENER,
+    SETTINGS,
+    accepted,
+    exchange,
+    exchanged,
+    form,
+    give,
+    http,
+    issuer_body,
+    key_set,
+    login,
+    part,
+)
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.connection import Connection
+from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.tenants import api_of, make_tenant, rivven_as
+from tests.shipped.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+DENIED = E.TOPIC_AUTHORIZATION_FAILED
+GRANT = "urn:ietf:params:oauth:grant-type:"
+JWT_TYPE = "urn:ietf:params:oauth:token-type:jwt"
+PROD = "namespace:acme/prod"
+
+
+@pytest.fixture(scope="module")
+def w(tmp_path_factory):
+    """acme and zeta trust one issuer. In acme/prod, bob publishes to orders* and subscribes to news."""
+    broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS, extra=EXTRA)
+    broker.change(listeners=[deepcopy(LISTENER), LISTENER | {"name": "own", "namespace": "acme/prod"}])
+    with broker.unharmed(), ScriptedIssuer(broker.pki) as issuer:
+        mapped = {"claim_mappings": {"subject_claim": "sub", "groups_claim": "groups"}, "jwks_url": None}
+        body = issuer_body(issuer, **mapped, discovery_url=None, group_roles={"ops": "admin"})
+        acme = make_tenant(broker, "acme", ("prod", "dev"), idp_issuers=[body])
+        zeta = make_tenant(broker, "zeta", idp_issuers=[issuer_body(issuer)])
+        assert issuer.requests == [], "keys are fetched at first use"
+        with Client(acme.connection()) as client:
+            for name in ("orders", "orders-eu", "news"):
+                client.create_topic(name)
+        give(acme.api(), "shipping", "user:bob", ("topic:orders*", "produce"), ("topic:news", "consume"))
+        yield SimpleNamespace(broker=broker, issuer=issuer, acme=acme, zeta=zeta)
+
+
+def written(client, topic="orders"):
+    return client.produce(topic, batch(b"x")).error_code
+
+
+def new_user(w):
+    name = fresh("app")
+    password = w.acme.api().post(path("users"), {"name": name})["password"]
+    w.acme.api().post(path("roles", "shipping", "members"), {"members": [f"user:{name}"]})
+    return name, password
+
+
+# -- identity providers --------------------------------------------------------------------------------------
+
+
+def test_the_login_selects_the_tenant_and_never_the_issuer(w):
+    token = w.issuer.token("bob")
+    with login(w.broker, token, "acme/prod") as there, login(w.broker, token, "zeta/prod") as elsewhere:
+        assert (written(there), written(elsewhere)) == (0, DENIED)
+    assert not any(accepted(w.broker, token, each) for each in (None, "nobody/prod", "acme/none"))
+    assert not accepted(w.broker, w.issuer.token("alice"), "acme/prod"), "alice is a local user"
+
+
+def test_a_namespaces_listener_selects(w):
+    own = Connection(w.broker.ready["listeners"]["own"], w.broker.pki.ca, None)
+    with login(w.broker, w.issuer.token("bob"), connection=own) as client:
+        assert written(client) == 0
+    assert login(w.broker, w.issuer.token("bob"), "zeta/prod", own) is None
+
+
+def test_a_group_has_its_role_on_the_routes_and_in_every_namespace(w):
+    token = w.issuer.token("carol", groups=["ops"])
+    listed = http(w.broker, "GET", "/v1/tenants/acme/idp-issuers", token)
+    assert [each["claim_mappings"]["groups_claim"] for each in listed.json()["items"]] == ["groups"]
+    assert http(w.broker, "GET", "/v1/tenants/zeta/idp-issuers", token).status_code == 403
+    assert http(w.broker, "GET", "/v1/tenants/acme/idp-issuers", w.issuer.token("bob")).status_code == 403
+    assert http(w.broker, "GET", "/v1/tenants", token).status_code == 401
+    with login(w.broker, token, "acme/dev") as client:
+        client.create_topic()
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        ({"ca_path": "ca.pem"}, "ca_path"),
+        ({"ca_pem": "file:ca.pem"}, "not certificates"),
+        ({"jwks_url": "file:///keys.json"}, "https"),
+        ({"jwks_url": "http://localhost/keys"}, "https"),
+        ({"jwks_url": "https://127.0.0.2/keys"}, "must be public"),
+        ({"algorithms": ["HS256"]}, "algorithms"),
+        ({"issuer": "https://localhost/second"}, "needs a prefix"),
+    ],
+)
+def test_settings_that_are_refused(w, keys, text):
+    account = w.zeta.account(None)
+    route, body = "/v1/tenants/zeta/idp-issuers", issuer_body(w.issuer, **keys)
+    answer = http(w.broker, "POST", route, json=body, auth=(account.user, account.password))
+    assert (answer.status_code, text in answer.text) == (422, True), answer.text
+
+
+def test_removing_an_issuer_ends_its_sessions_and_tokens_for_good(w):
+    tenant = make_tenant(w.broker, "short")
+    add = (
+        "tenant",
+        "issuer",
+        "add",
+        "short",
+        w.issuer.url,
+        "--audience",
+        "rivven",
+        "--ca-file",
+        w.broker.pki.ca,
+    )
+    tenant.rivven(*add, check=True)
+    give(tenant.api(), "all", "user:bob", ("topic:*", "produce"))
+    provided = w.issuer.token("bob")
+    token = exchanged(w.broker, provided, "short")
+    made = http(w.broker, "POST", "/v1/tenants/short/tokens", provided, json={"name": "kept"}).json()["token"]
+    assert http(w.broker, "GET", "/v1/whoami", made).status_code == 200
+    with login(w.broker, provided, "short/prod") as first, login(w.broker, token) as second:
+        with tenant.admin() as admin:
+            [stored] = admin.issuers("short")
+            admin.put_issuer("short", **stored)
+            assert accepted(w.broker, token), "the same settings again change nothing"
+        tenant.rivven("tenant", "issuer", "remove", "short", w.issuer.url, "--yes", check=True)
+        assert first.is_closed() and second.is_closed()
+    assert accepted(w.broker, provided, "zeta/prod")
+    assert http(w.broker, "GET", "/v1/whoami", made).status_code == 401
+    tenant.rivven(*add, check=True)
+    assert accepted(w.broker, provided, "short/prod") and not accepted(w.broker, token)
+
+
+def test_without_the_network_the_broker_fetches_nothing(tmp_path):
+    broker = ShippedBroker(tmp_path, settings=SETTINGS, extra=EXTRA | {"tenants": {}})
+    with broker.unharmed(), ScriptedIssuer(broker.pki) as issuer:
+        assert http(broker, "GET", "/v1/tenants/acme/.well-known/jwks.json").status_code == 404
+        assert not (broker.data / "token-signing.key").exists()
+        make_tenant(broker, "acme", (), idp_issuers=[issuer_body(issuer)])
+        answer = exchange(broker, issuer.token("bob"))
+        assert (answer.status_code, answer.text) == (401, exchange(broker, "wrong").text)
+        broker.until(lambda: "no address that is public" in broker.logged())
+        assert issuer.requests == []
+        before = key_set(broker)
+        broker.restart()
+        assert key_set(broker) == before
+
+
+# -- the exchange --------------------------------------------------------------------------------------------
+
+
+def test_the_token_verifies_with_the_key_set_and_has_the_common_rights(w):
+    provided = w.issuer.token("bob", exp=int(time.time()) + 3600, groups=["staff"], jti="one")
+    wanted = {"requested": ["stream.publish", "cache.read"], "resources": [PROD, "stream:acme/prod/orders/*"]}
+    answer = exchange(w.broker, provided, **wanted).json()
+    assert (answer["expires_in"], answer["token_type"]) == (900, "Bearer")
+    token = answer["felix_token"]
+    key = jwt.PyJWKSet(key_set(w.broker))[part(token, 0)["kid"]]
+    claims = jwt.decode(token, key, algorithms=["EdDSA"], audience="rivven")
+    assert [claims[name] for name in ("sub", "tid", "ns", "groups")] == ["bob", "acme", "prod", ["staff"]]
+    assert claims["perms"] == ["topic:orders*:produce", "topic:orders:produce"]
+    assert (claims["origin"]["iss"], claims["origin"]["id"]) == (w.issuer.url, "one")
+    with login(w.broker, token) as client:
+        assert (written(client), client.fetch("news", 0).error_code) == (0, DENIED)
+    assert accepted(w.broker, token, "acme/prod")
+    assert not accepted(w.broker, token, "acme/dev") and not accepted(w.broker, token, "zeta/prod")
+    [event] = trail.wait_for(w.broker, lambda e: e["resource"] == f"exchanged-token:{claims['jti']}")
+    assert (event["tenant"], event["details"]["perms"]) == ("acme", claims["perms"])
+    assert token not in trail.log_of(w.broker).read_text() + w.broker.logged()
+
+
+PUBLISHING, READING = "stream.publish:stream:acme/prod/orders*", "stream.subscribe:stream:acme/prod/news"
+
+
+@pytest.mark.parametrize(
+    ("groups", "asked", "told"),
+    [
+        ([], f"stream.publish {PROD}", PUBLISHING),
+        ([], f"stream.publish stream.subscribe stream.manage {PROD}", f"{PUBLISHING} {READING}"),
+        ([], f"{READING} stream.publish:stream:acme/prod/news", READING),
+        ([], f"{READING} stream.subscribe:stream:zeta/prod/news", READING),
+        ([], f"{READING} ns.manage:{PROD}", READING),
+        ([], "stream.publish stream:acme/prod/orders-eu", None),
+        ([], PROD, None),
+        (["ops"], f"ns.manage {PROD}", None),
+        (["ops"], "stream.publish tenant.manage", None),
+    ],
+)
+def test_the_answer_says_what_remains_of_the_scope(w, groups, asked, told):
+    assertion = w.issuer.token("bob", groups=groups)
+    answer = form(w.broker, grant_type=GRANT + "jwt-bearer", assertion=assertion, scope=asked).json()
+    assert answer["scope"] == (told or asked)
+
+
+def test_an_answer_to_no_scope_lists_the_rights(w):
+    assert (
+        "tenant.manage:tenant:acme"
+        in exchange(w.broker, w.issuer.token("bob", groups=["ops"])).json()["scope"]
+    )
+
+
+def test_it_ends_with_its_origin(w):
+    ends = int(time.time()) + 200
+    assert part(exchanged(w.broker, w.issuer.token("bob", exp=ends)))["exp"] == ends
+
+
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [
+        ({"requested": ["stream.subscribe"], "resources": ["stream:acme/prod/orders"]}, 403),
+        ({"requested": ["tenant.manage"]}, 403),
+        ({"requested": ["ns.manage"], "resources": [PROD]}, 403),
+        ({"resources": ["namespace:acme/dev"]}, 403),
+        ({"resources": ["namespace:acme/none"]}, 403),
+        ({"resources": ["namespace:zeta/prod"]}, 403),
+        ({"resources": [PROD, "namespace:acme/dev"]}, 422),
+        ({"resources": ["tenant:*"]}, 422),
+        ({"requested": ["stream.fly"]}, 422),
+    ],
+)
+def test_when_nothing_remains_or_the_words_are_wrong(w, body, status):
+    assert exchange(w.broker, w.issuer.token("bob"), **body).status_code == status
+
+
+def test_a_token_without_hints_is_for_the_tenant_and_the_login_selects(w):
+    headers = {"Content-Type": "application/json"}
+    answer = http(w.broker, "POST", "/v1/tenants/acme/token/exchange", w.issuer.token("bob"), headers=headers)
+    token = answer.json()["access_token"]
+    assert "ns" not in part(token)
+    with login(w.broker, token, "acme/prod") as client:
+        assert written(client) == 0
+    assert not accepted(w.broker, token) and not accepted(w.broker, token, "zeta/prod")
+    assert exchange(w.broker, w.issuer.token("nobody")).status_code == 403
+
+
+def test_perms_are_a_ceiling_and_never_a_grant(w):
+    name, api = fresh("dave"), w.acme.api()
+    give(api, name, f"user:{name}", ("topic:orders", "produce"))
+    with login(w.broker, exchanged(w.broker, w.issuer.token(name))) as client:
+        api.post(path("roles", "shipping", "members"), {"members": [f"user:{name}"]})
+        assert (written(client), written(client, "orders-eu")) == (0, DENIED)
+        for role in (name, "shipping"):
+            api.delete(path("roles", role, "members", f"user:{name}"))
+        assert written(client) == DENIED
+
+
+def test_an_administrators_narrow_token_manages_nothing_and_is_not_exchanged_again(w):
+    provided, users = w.issuer.token("carol", groups=["ops"]), "/v1/tenants/acme/users"
+    whole = exchanged(w.broker, provided, resources=[], requested=["tenant.manage"])
+    assert http(w.broker, "GET", users, whole).status_code == 200
+    for narrow in ({}, {"resources": [], "requested": ["ns.manage"]}):
+        token = exchanged(w.broker, provided, **narrow)
+        assert http(w.broker, "POST", users, token, json={"name": "x"}).status_code == 403
+    assert exchange(w.broker, whole).status_code == 403
+    assert form(w.broker, grant_type=GRANT + "jwt-bearer", assertion=whole).json()["error"] == "invalid_grant"
+    assert http(w.broker, "POST", "/v1/tenants/acme/tokens", whole, json={"name": "x"}).status_code == 403
+
+
+def test_an_api_token_passes_on_its_scope_and_its_namespace(w):
+    made = w.acme.api().post(path("tokens"), {"name": "narrow", "scope": ["topic:orders-*:produce"]})
+    token = exchanged(w.broker, made["token"])
+    assert part(token)["perms"] == ["topic:orders-*:produce"]
+    assert exchange(w.broker, made["token"], resources=["namespace:acme/dev"]).status_code == 403
+    with login(w.broker, token) as client:
+        w.acme.api().delete(path("tokens", made["info"]["id"]))
+        assert client.is_closed()
+    assert not accepted(w.broker, token)
+
+
+@pytest.mark.parametrize("what", ["origin", "itself", "password", "disabled"])
+def test_a_revocation_ends_the_token_and_its_connections(w, what):
+    api, origin = w.acme.api(), fresh("jti")
+    if what in ("origin", "itself"):
+        token = exchanged(w.broker, w.issuer.token("bob", jti=origin))
+    else:
+        name, password = new_user(w)
+        token = form(w.broker, auth=(name, password), grant_type="client_credentials", scope=PROD)
+        token = token.json()["access_token"]
+    with login(w.broker, token) as client:
+        assert written(client) == 0
+        if what == "password":
+            api.put(path("users", name, "password"), {})
+        elif what == "disabled":
+            api.patch(path("users", name), {"enabled": False})
+        else:
+            value = origin if what == "origin" else part(token)["jti"]
+            api.post(path("revocations"), {"kind": "jwt-id", "value": value})
+        assert client.is_closed()
+    assert not accepted(w.broker, token)
+
+
+@pytest.mark.nightly
+def test_an_expired_token_is_refused_in_its_tenants_trail(w):
+    token = exchanged(w.broker, w.issuer.token("bob", exp=int(time.time()) + 6))
+    until(lambda: not accepted(w.broker, token))
+    events = trail.wait_for(w.broker, lambda event: "exp: expired" in (event.get("reason") or ""))
+    assert {event["tenant"] for event in events} == {"acme"}
+
+
+def test_a_namespace_that_is_made_again_inherits_no_token(w):
+    provided = w.issuer.token("carol", groups=["ops"])
+    with w.acme.admin() as admin:
+        admin.create_namespace("acme/brief")
+        token = exchanged(w.broker, provided, resources=["namespace:acme/brief"])
+        assert accepted(w.broker, token)
+        w.acme.rivven("namespace", "delete", "acme/brief", "--yes", check=True)
+        admin.create_namespace("acme/brief")
+    assert accepted(w.broker, provided, "acme/brief") and not accepted(w.broker, token)
+
+
+def test_the_cookie_of_the_console_is_no_credential(w):
+    account = w.acme.account()
+    session = http(w.broker, "POST", "/console/session", json={}, auth=(account.user, account.password))
+    headers = {"Cookie": session.headers["set-cookie"].partition(";")[0]}
+    headers["X-CSRF-Token"] = session.json()["csrf_token"]
+    answer = http(w.broker, "POST", "/v1/tenants/acme/token/exchange", json={}, headers=headers)
+    assert answer.status_code == 401
+
+
+def test_a_changed_token_is_refused(w):
+    mine, other = (exchanged(w.broker, w.issuer.token(*who)).split(".") for who in (["bob"], ["bob"]))
+    assert not accepted(w.broker, ".".join([mine[0], other[1], mine[2]]))
+    assert not accepted(w.broker, w.issuer.key.token(part(".".join(mine)), kid=part(mine[0], 0)["kid"]))
+
+
+def test_the_three_grants(w):
+    name, password = new_user(w)
+    scope, provided = "stream.publish:stream:acme/prod/orders", w.issuer.token("bob")
+    for fields in (
+        {"grant_type": GRANT + "token-exchange", "subject_token": provided, "subject_token_type": JWT_TYPE},
+        {"grant_type": GRANT + "jwt-bearer", "assertion": provided},
+        {"grant_type": "client_credentials", "client_id": name, "client_secret": password},
+        {"grant_type": "client_credentials", "auth": (f"{name}@acme/prod", password)},
+    ):
+        answer = form(w.broker, scope=scope, **fields)
+        assert answer.headers["cache-control"] == "no-store"
+        assert part(answer.json()["access_token"])["perms"] == ["topic:orders:produce"]
+    nothing = form(w.broker, scope="ns.manage", grant_type=GRANT + "jwt-bearer", assertion=provided)
+    assert (nothing.status_code, nothing.json()["error"]) == (403, "invalid_scope")
+
+
+def test_errors_have_the_shape_of_oauth_and_an_unknown_tenant_is_a_wrong_credential(w):
+    failures = w.broker.metric("rivven_authentication_failures_total", required=False)
+    wrong = {
+        (401, "invalid_client"): {"grant_type": "client_credentials", "auth": ("alice", "wrong")},
+        (400, "invalid_grant"): {"grant_type": GRANT + "jwt-bearer", "assertion": "a.b.c"},
+        (400, "invalid_request"): {"grant_type": GRANT + "token-exchange", "subject_token": "a.b.c"},
+        (400, "unsupported_grant_type"): {"grant_type": "password"},
+    }
+    for expected, fields in wrong.items():
+        known, unknown = (
+            form(w.broker, t, subject_token_type=JWT_TYPE, **fields) for t in ("acme", "nobody")
+        )
+        assert (known.status_code, known.json()["error"]) == expected
+        assert (known.status_code, known.text) == (unknown.status_code, unknown.text)
+    assert w.broker.metric("rivven_authentication_failures_total") == failures + 6
+    assert exchange(w.broker, w.issuer.token("bob"), "nobody").text == exchange(w.broker, "a.b.c").text
+    assert [sorted(key) for key in key_set(w.broker, "nobody")] == [
+        sorted(k) for k in key_set(w.broker, "zeta")
+    ]
+    assert http(w.broker, "POST", "/v1/tenants/acme/token", json={}).json()["error"] == "invalid_request"
+    operator = form(w.broker, grant_type="client_credentials", auth=("admin", w.broker.admin.password))
+    assert operator.json()["error"] == "invalid_client"
+
+
+# -- keys ----------------------------------------------------------------------------------------------------
+
+
+def test_rotation_keeps_the_previous_key_unless_it_is_now(w):
+    def kids():
+        return [key["kid"] for key in key_set(w.broker)]
+
+    before, others = kids(), key_set(w.broker, "zeta")
+    old = exchanged(w.broker, w.issuer.token("bob"))
+    with login(w.broker, old) as client:
+        rivven_as(w.broker, None, "tenant", "rotate-key", "acme", check=True)
+        assert kids()[:2] == before[-2:]
+        assert part(exchanged(w.broker, w.issuer.token("bob")), 0)["kid"] == before[-1]
+        assert written(client) == 0 and accepted(w.broker, old)
+        token, published = exchanged(w.broker, w.issuer.token("bob")), kids()
+        with login(w.broker, token) as newer:
+            w.acme.rivven("tenant", "rotate-key", "acme", "--now", check=True)
+            assert client.is_closed() and newer.is_closed()
+    assert set(kids()) & set(published) == {published[-1]} and not accepted(w.broker, token)
+    assert key_set(w.broker, "zeta") == others
+    with pytest.raises(ClientFailed):
+        w.zeta.api().post(path("tenants", "acme", "rotate-key"))
+
+
+def test_a_new_secret_ends_the_tokens_of_all_tenants(w):
+    with w.zeta.admin() as admin, login(w.broker, admin.exchange_token("zeta")["access_token"]) as client:
+        api_of(w.broker).post(path("keys", "secrets", "token-signing", "rotate"))
+        assert client.is_closed()
+
+
+# -- stock clients -------------------------------------------------------------------------------------------
+
+
+def rotate_and_disconnect(w, user):
+    """The client has to log in again with the token that it got before the rotation."""
+    api = w.acme.api()
+    api.post(path("tenants", "acme", "rotate-key"))
+    sessions = [each for each in api.listing(path("sessions")) if each["principal"] == f"User:{user}"]
+    assert sessions
+    for session in sessions:
+        api.delete(path("sessions", session["id"]))
+
+
+def test_librdkafka_logs_in_by_configuration_through_a_rotation(w):
+    name, password = new_user(w)
+    settings = {
+        "bootstrap.servers": w.broker.connection().bootstrap,
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(w.broker.pki.ca),
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.method": "oidc",
+        "sasl.oauthbearer.token.endpoint.url": f"{w.broker.admin_url()}/v1/tenants/acme/token",
+        "sasl.oauthbearer.client.id": name,
+        "sasl.oauthbearer.client.secret": password,
+        "https.ca.location": str(w.broker.pki.ca),
+        "enable.idempotence": True,
+        "log_level": 2,
+    }
+
+    def delivered(producer):
+        errors = []
+        producer.produce("orders", b"x", on_delivery=lambda error, _message: errors.append(error))
+        producer.flush(60)
+        return errors == [None]
+
+    producer = Producer(settings | {"sasl.oauthbearer.scope": PROD})
+    assert delivered(producer)
+    rotate_and_disconnect(w, name)
+    assert delivered(producer)
+    assert delivered(Producer(settings | {"sasl.oauthbearer.extensions": "namespace=acme/prod"}))
+
+
+@pytest.mark.parametrize(
+    "grant", ["client_credentials", pytest.param("jwt-bearer", marks=pytest.mark.nightly)]
+)
+def test_java_logs_in_by_configuration_through_a_rotation(w, java, tmp_path, grant):
+    package, url = (
+        "org.apache.kafka.common.security.oauthbearer",
+        f"{w.broker.admin_url()}/v1/tenants/acme/token",
+    )
+    trust = {"ssl.truststore.type": "PEM", "ssl.truststore.location": w.broker.pki.ca}
+    options = " ".join(f'{key}="{value}"' for key, value in trust.items())
+    settings = trust | {
+        "bootstrap.servers": w.broker.connection().bootstrap,
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.login.callback.handler.class": f"{package}.OAuthBearerLoginCallbackHandler",
+        "sasl.jaas.config": f"{package}.OAuthBearerLoginModule required {options};",
+        "sasl.oauthbearer.token.endpoint.url": url,
+        "sasl.oauthbearer.scope": f"stream.publish {PROD}",
+    }
+    assertion = tmp_path / "assertion.jwt"
+    if grant == "client_credentials":
+        name, password = new_user(w)
+        settings["sasl.oauthbearer.client.credentials.client.id"] = name
+        settings["sasl.oauthbearer.client.credentials.client.secret"] = password
+    else:
+        assertion.write_text(w.issuer.token(name := "bob"))
+        settings["sasl.oauthbearer.jwt.retriever.class"] = f"{package}.JwtBearerJwtRetriever"
+        settings["sasl.oauthbearer.assertion.file"] = assertion
+    properties = tmp_path / "client.properties"
+    properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    program, *rest = java.line_producer()
+    allowed = "-Dorg.apache.kafka.sasl.oauthbearer.allowed"
+    command = [program, f"{allowed}.urls={url}", f"{allowed}.files={assertion}", *rest, properties, "orders"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout.readline() == "ready\n"
+            for value in ("before", "after"):
+                print(f"0 {value}", file=process.stdin, flush=True)
+                assert process.stdout.readline().endswith(f" 0 {value}\n")
+                if value == "before":
+                    rotate_and_disconnect(w, name)
+        finally:
+            process.kill()

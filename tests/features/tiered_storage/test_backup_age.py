@@ -1,0 +1,189 @@
+"""A restore has what the backup vouched for: after a stop, after tiering was turned off, and for groups."""
+
+import http.client
+import signal
+import threading
+import time
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from tests.features.tiered_storage.backups import (
+    FEW_PARTITIONS,
+    ORDERS,
+    backed_up,
+    commit,
+    go_on,
+    lose_disks,
+    pieces,
+    restore,
+    status,
+    topic_id,
+    wait_for_backup,
+)
+from tests.features.tiered_storage.tiered import QUICK, consume, produce, segments
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.tenants import admin_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+ROWS = list(enumerate(ORDERS))
+TIERED = {"remote.storage.enable": "true", "segment.bytes": "10000"}
+LEFT = "the backup may lack"
+
+
+@contextmanager
+def throttling_proxy(seaweed, refused):
+    """It refuses the upload of pieces to the folders for which `refused` is true."""
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def forward(self):
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            if self.command == "PUT" and "/0/0" in self.path and refused(self.path):
+                code, headers, body = 503, [], b"<Error><Code>SlowDown</Code></Error>"
+            else:
+                with closing(http.client.HTTPConnection("127.0.0.1", seaweed.port)) as link:
+                    link.request(self.command, self.path, body, dict(self.headers))
+                    answer = link.getresponse()
+                    code, headers, body = answer.status, answer.getheaders(), answer.read()
+            self.send_response_only(code)
+            for name, value in headers:
+                if name.lower() in ("etag", "content-range"):
+                    self.send_header(name, value)
+            self.send_header("Content-Length", len(body))
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_PUT = do_POST = forward
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def come_back(node, tmp_path):
+    done = restore(node, "--force", "--keyring", lose_disks(node, tmp_path / "kept"))
+    assert done.returncode == 0, done.stderr
+    node.start()
+
+
+def test_a_stop_uploads_what_the_backup_lacks(seaweed, tmp_path):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
+        with admin_of(node) as admin:
+            admin.create_topic("orders", partitions=1)
+        node.until(lambda: seaweed.keys(f"{extra['storage']['remote']['prefix']}{topic_id(node, 'orders')}/"))
+        produce(node.connection(), "orders", ORDERS)
+        commit(node.connection(), "billing", "orders", 40)
+        assert node.stop() == 0 and LEFT not in node.logged()
+        come_back(node, tmp_path)
+        assert go_on(node.connection(), "billing", "orders", 160) == list(range(40, 200))
+
+
+@pytest.mark.nightly
+def test_an_offset_does_not_outlive_its_topic(seaweed, tmp_path):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    with ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra) as node:
+        with admin_of(node) as admin:
+            admin.create_topic("orders", partitions=1)
+            admin.create_topic("renewed", partitions=1)
+        for topic in ("orders", "renewed"):
+            produce(node.connection(), topic, ORDERS)
+        commit(node.connection(), "billing", "orders", 40)
+        commit(node.connection(), "shipping", "renewed", 100)
+        node.restart()
+        wait_for_backup(node)
+
+        # Closed segments of the new topic are uploaded at once, and the end of the old offset is not.
+        with admin_of(node) as admin:
+            admin.delete_topic("renewed")
+            admin.create_topic("renewed", partitions=1, settings=TIERED)
+        produce(node.connection(), "renewed", ORDERS)
+        node.until(lambda: len(pieces(seaweed, extra["storage"]["remote"], topic_id(node, "renewed"))) > 2)
+        now_ms = time.time() * 1000
+        with admin_of(node) as admin:
+            admin.create_topic("last", partitions=1)
+        node.until(lambda: status(node)["metadata_ms"] > now_ms)
+        node.kill()
+        come_back(node, tmp_path)
+        assert go_on(node.connection(), "shipping", "renewed", 1) == [0]
+        assert go_on(node.connection(), "billing", "orders", 1) == [40]
+
+
+@pytest.mark.nightly
+def test_tiering_off_keeps_the_former_folder_and_a_stop_says_what_it_left(seaweed, tmp_path):
+    refusing = threading.Event()
+    with throttling_proxy(seaweed, lambda path: refusing.is_set() and f"{folder}." in path) as url:
+        remote = seaweed.settings(backup=True, backup_interval=0.5, endpoint_url=url)
+        extra = backed_up(remote) | {"shutdown_timeout_secs": 12}
+        with ShippedBroker(tmp_path, settings=FEW_PARTITIONS | QUICK, extra=extra) as node:
+            with admin_of(node) as admin:
+                admin.create_topic(
+                    "orders", partitions=1, settings=TIERED | {"local.retention.bytes": "15000"}
+                )
+            produce(node.connection(), "orders", ORDERS)
+            folder = topic_id(node, "orders")
+            node.until(lambda: sum(map(len, ORDERS[segments(node, folder)[0] :])) < 25_000)
+            with admin_of(node) as admin:
+                admin.alter_topic("orders", {"local.retention.bytes": "-2"})
+                wait_for_backup(node)
+                start = segments(node, folder)[0]
+                refusing.set()
+                admin.alter_topic(
+                    "orders", {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+                )
+                admin.create_topic("swept", partitions=1)
+                produce(node.connection(), "swept", [b"gone"])
+                swept = topic_id(node, "swept")
+                node.until(lambda: pieces(seaweed, remote, swept))
+                admin.delete_topic("swept")
+            node.until(lambda: not pieces(seaweed, remote, swept))  # The sweeper has seen both folders.
+            assert pieces(seaweed, remote, folder)
+            assert node.stop() == 0 and f"{LEFT} offsets {start} to 199 of orders-0;" in node.logged()
+
+            come_back(node, tmp_path)
+            assert segments(node, folder)[0] == start > 0
+            assert go_on(node.connection(), "all", "orders", 200 - start) == list(range(start, 200))
+            refusing.clear()
+            node.until(lambda: not pieces(seaweed, remote, folder))
+            assert not wait_for_backup(node)["faults"]
+            node.stop()
+            come_back(node, tmp_path)
+            assert go_on(node.connection(), "again", "orders", 200 - start) == list(range(start, 200))
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+@pytest.mark.parametrize("at_once", [True, False])
+def test_a_cluster_that_is_stopped_loses_nothing(seaweed, tmp_path, at_once):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=extra) as cluster:
+        cluster.create_topic(name="orders", replicas=[[1, 2, 3], [2, 3, 1], [3, 1, 2]])
+        cluster.create_topic(name="single", replicas=[[1], [2], [3]])
+        wait_for_backup(cluster[1])
+        for topic in ("orders", "single"):
+            for index in range(3):
+                produce(cluster.connection(), topic, ORDERS, index)
+        commit(cluster.connection(), "billing", "orders", 40)
+        cluster.create_topic(name="last")
+        nodes = [cluster[node_id] for node_id in (1, 2, 3)]
+        for node in nodes if at_once else ():
+            node.signal(signal.SIGTERM)
+        assert [node.stop() for node in nodes] == [0, 0, 0]
+        assert not any(LEFT in node.logged() for node in nodes)
+        keyrings = [lose_disks(node, tmp_path / f"keyring-{number}") for number, node in enumerate(nodes)]
+        done = restore(cluster[1], *(word for each in keyrings for word in ("--keyring", each)))
+        assert done.returncode == 0, done.stderr
+        cluster.start(1)
+        for topic in ("orders", "single"):
+            assert consume(cluster.connection(), topic, range(3)) == dict.fromkeys(range(3), ROWS)
+        with admin_of(cluster[1]) as admin:
+            assert "last" in [topic.name for topic in admin.topics()]
+            assert [each.committed for each in admin.group("billing").offsets] == [40]

@@ -1,0 +1,391 @@
+"""Restores of what a cluster may be in the middle of: bridges, transactions, rotations and shreddings."""
+
+import json
+import re
+import shutil
+import sys
+
+import pytest
+
+from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
+from rivven_client.admin import path
+from tests.conformance.client import Client
+from tests.conformance.keys_commands import KeysCommand
+from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
+from tests.features.bridges.sites import Site
+from tests.features.tiered_storage.backups import (
+    FEW_PARTITIONS,
+    ORDERS,
+    backed_up,
+    key_store,
+    lose_disks,
+    offline,
+    pieces,
+    refused,
+    restore,
+    status,
+    topic_id,
+    wait_for_backup,
+)
+from tests.features.tiered_storage.test_backup_faults import AGE, send, transactional
+from tests.features.tiered_storage.tiered import QUICK, consume, produce
+from tests.interop.test_encrypted_by_services import kms_section
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN
+from tests.shipped.kms import MotoServer, ScriptedKms
+from tests.shipped.tenants import admin_of, api_of, make_tenant
+from tests.shipped.waiting import until
+
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
+
+ROWS = {0: list(enumerate(ORDERS))}
+POLICIES = {"orders": "delete", "stock": "compact"}
+EAGER = {"cleanup.policy": "compact", "max.compaction.lag.ms": "200", "delete.retention.ms": "0"}
+REPLACED_BYTES = sum(map(len, ORDERS)) // 2
+CLEANING = FEW_PARTITIONS | QUICK | {"log.cleaner.backoff.ms": 100}
+
+
+@pytest.fixture
+def remote(seaweed):
+    return seaweed.settings(backup=True, backup_interval=0.5, timeout_secs=2)
+
+
+@pytest.fixture
+def node(remote, tmp_path):
+    with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS, extra=backed_up(remote)) as node:
+        yield node
+
+
+def create_topics(node):
+    with admin_of(node) as admin:
+        for name, policy in POLICIES.items():
+            admin.create_topic(name, partitions=1, settings={"cleanup.policy": policy})
+
+
+def come_back(node, tmp_path, *arguments):
+    done = restore(node, "--force", "--keyring", lose_disks(node, tmp_path / "kept"), *arguments)
+    assert done.returncode == 0, done.stderr
+    node.start()
+
+
+def values(node, topic):
+    return [value for _, value in consume(node.connection(), topic)[0]]
+
+
+def split_transactions(node):
+    """The bucket gets the first record of two transactions, but neither their second nor their markers."""
+    producers = {name: transactional(node, name) for name in ("committed", "aborted", "hanging")}
+    for name in (*producers, "committed", "aborted"):
+        for topic in POLICIES:
+            send(producers[name], topic, name.encode())
+    producers["committed"].commit_transaction(60)
+    producers["aborted"].abort_transaction(60)
+    for topic in POLICIES:
+        until(lambda topic=topic: values(node, topic) == [b"committed"])
+    return producers
+
+
+def wait_for_pieces(node):
+    """An open transaction keeps the backup from being complete, but the first record goes up."""
+    with admin_of(node) as admin:
+        for topic in POLICIES:
+            until(lambda topic=topic: admin.verify_remote(topic)["objects"])
+
+
+def test_a_bridge_from_a_restored_node_finds_every_split_transaction_ended(node, tmp_path):
+    create_topics(node)
+    producers = split_transactions(node)
+    wait_for_pieces(node)
+    node.kill()
+    producers.clear()
+    come_back(node, tmp_path)
+    with ShippedBroker(tmp_path / "target", settings=FEW_PARTITIONS) as target:
+        Site(target).bridge("away", Site(node), list(POLICIES))
+        for topic in POLICIES:
+            produce(node.connection(), topic, [b"afterwards"], key=b"last")
+            assert values(node, topic) == [b"committed", b"afterwards"]
+        Site(target).caught_up("away")
+        for topic in POLICIES:
+            target.until(lambda topic=topic: values(target, topic) == [b"committed", b"afterwards"])
+    wait_for_backup(node)
+
+
+def test_a_restored_mirror_follows_on_from_the_end_of_its_backup(seaweed, node, tmp_path):
+    with ShippedBroker(tmp_path / "source", settings=FEW_PARTITIONS) as source:
+        here, there = Site(node), Site(source)
+        create_topics(source)
+        producers = split_transactions(source)
+        there.commit("billing", "orders", 1)
+        here.bridge("home", there, list(POLICIES))
+        here.caught_up("home")
+        here.until(lambda: here.committed("billing") == {("orders", 0): 1})
+        wait_for_pieces(node)
+        with seaweed.stopped():
+            producers["hanging"].commit_transaction(60)
+            for topic in POLICIES:
+                produce(source.connection(), topic, [b"not in the bucket"], key=b"late")
+                node.until(lambda topic=topic: values(node, topic)[-1] == b"not in the bucket")
+            there.commit("billing", "orders", 8)
+            node.kill()
+        come_back(node, tmp_path)
+        for topic in POLICIES:
+            produce(source.connection(), topic, [b"afterwards"], key=b"last")
+            wanted = consume(source.connection(), topic)
+            node.until(lambda topic=topic, wanted=wanted: consume(node.connection(), topic) == wanted)
+        here.until(lambda: here.committed("billing") == {("orders", 0): 8})
+        here.rivven("bridge", "promote", "home")
+        produce(node.connection(), "orders", [b"promoted"])
+        assert values(node, "orders") == [*values(source, "orders"), b"promoted"]
+        wait_for_backup(node)
+
+
+def test_a_share_group_goes_on_and_skips_no_new_record(node, tmp_path):
+    create_topics(node)
+    hanging = transactional(node, "hanging")
+    with Client(node.connection()) as client:
+        for topic in POLICIES:
+            produce(node.connection(), topic, [b"0", b"1", b"2"], key=b"key")
+            assert configure(client, topic, auto_offset_reset="earliest") == 0
+        wait_for_backup(node)
+        send(hanging, "stock", b"never in the bucket")
+        held_back = until(lambda: status(node)["waiting_bytes"])
+        for topic, acks in (("orders", [(0, 0, ACCEPT), (1, 2, RELEASE)]), ("stock", [(0, 3, ACCEPT)])):
+            member, got = Sharer(client, topic), []
+            while len(got) <= acks[-1][1]:
+                got += member.wait()
+            assert member.acknowledge(*acks) == 0
+    until(lambda: status(node)["waiting_bytes"] == held_back, 30, lambda: f"{held_back} {status(node)}")
+    node.stop()
+    del hanging
+    come_back(node, tmp_path)
+    with Client(node.connection()) as client:
+        for topic, left in (("orders", [b"1", b"2"]), ("stock", [])):
+            produce(node.connection(), topic, [b"new"], key=b"key")
+            member, got = Sharer(client, topic), []
+            while b"new" not in got:
+                got += [value for value, _ in member.wait()]
+            assert got == [*left, b"new"]
+
+
+def test_a_restore_after_a_rotation_needs_the_new_keyring_and_may_change_the_region(remote, tmp_path):
+    extra = backed_up(remote | {"region": "eu-central-1"}) | {"cluster": {"region": "eu-central-1"}}
+    with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS, extra=extra).unharmed() as node:
+        create_topics(node)
+        acme = make_tenant(node, "acme")
+        with admin_of(node) as admin:
+            admin.create_tenant("local", regions=["eu-central-1", "eu-west-1"])
+        with acme.admin() as own:
+            own.create_topic("orders", partitions=1)
+        for connection in (node.connection(), acme.connection()):
+            produce(connection, "orders", ORDERS)
+        before, keys = wait_for_backup(node)["keks"], KeysCommand(node)
+        shutil.copy2(key_store(node) / "keyring", tmp_path / "stale")
+        keys("rotate")
+        keys("rewrap")
+        assert set(before) - set(wait_for_backup(node)["keks"])
+        node.stop()
+        kept = lose_disks(node, tmp_path / "kept")
+        assert "KEKs are missing" in refused(restore(node, "--keyring", tmp_path / "stale"), 8)
+        node.change(cluster={"region": "us-east-1"})
+        assert "restore in a permitted region" in refused(restore(node, "--keyring", kept), 3)
+        node.change(cluster={"region": "eu-west-1"})
+        done = restore(node, "--keyring", kept)
+        assert done.returncode == 0, done.stderr
+        node.start()
+        assert consume(node.connection(), "orders") == consume(acme.connection(), "orders") == ROWS
+        wait_for_backup(node)
+
+
+def test_a_backup_of_a_node_that_was_plain_says_what_it_waits_for(remote, tmp_path):
+    with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS).unharmed() as node:
+        create_topics(node)
+        for topic in POLICIES:
+            produce(node.connection(), topic, ORDERS, key=b"key")
+        Site(node).commit("billing", "orders", 7)
+        node.change(**backed_up(remote))
+        node.restart()
+
+        def waiting():
+            messages = " ".join(each["message"] for each in status(node)["faults"])
+            return set(re.findall(r"rivven keys reencrypt --topic (\S+)", messages))
+
+        until(lambda: waiting() == {*POLICIES, "__consumer_offsets"}, why=lambda: str(status(node)))
+        assert status(node)["age_seconds"] is None and node.metric(AGE) == float("inf")
+        for command in {each["message"].rpartition("rivven keys ")[2] for each in status(node)["faults"]}:
+            KeysCommand(node)(*command.split(), "--follow")
+        wait_for_backup(node)
+        node.stop()
+        come_back(node, tmp_path)
+        assert consume(node.connection(), "orders") == consume(node.connection(), "stock") == ROWS
+        assert Site(node).committed("billing") == {("orders", 0): 7}
+
+
+def test_a_prefix_whose_backup_was_turned_off_is_refused_and_has_its_age(remote, node, tmp_path):
+    create_topics(node)
+    produce(node.connection(), "orders", ORDERS)
+    wait_for_backup(node)
+    new = ShippedBroker(tmp_path / "new", settings=FEW_PARTITIONS, extra=backed_up(remote))
+    rehearsal = ("--dry-run", "--keyring", key_store(node) / "keyring")
+    node.change(**backed_up(remote | {"backup": False}))
+    node.restart()
+    node.until(lambda: "turned off" in node.logged())
+    assert "node 1 has run with storage.remote.backup off" in refused(restore(new, *rehearsal), 17)
+    assert offline(new, "remote", "status").facts["age_seconds"] > 0
+    node.change(**backed_up(remote))
+    node.restart()
+    wait_for_backup(node)
+    assert restore(new, "--force", *rehearsal).facts["restored"] is False
+    node.stop()
+    assert restore(new, *rehearsal).returncode == 0
+
+
+def test_a_node_returns_with_the_keys_in_kms_after_a_rotation(remote, tmp_path):
+    with MotoServer(tmp_path) as moto:
+        made = moto.client().create_key()["KeyMetadata"]["KeyId"]
+        moto.client().create_alias(AliasName=ScriptedKms.ALIAS, TargetKeyId=made)
+        storage = kms_section(moto.url, tmp_path) | {"remote": remote}
+        with ShippedBroker(tmp_path / "old", settings=FEW_PARTITIONS, extra={"storage": storage}) as node:
+            create_topics(node)
+            for topic in POLICIES:
+                produce(node.connection(), topic, ORDERS, key=b"key")
+            [first] = wait_for_backup(node)["keks"]
+            KeysCommand(node)("rotate")
+            KeysCommand(node)("rewrap")
+            assert first not in status(node)["keks"]
+            node.stop()
+            moto.client().disable_key(KeyId=made)
+            shutil.rmtree(node.data)
+            shutil.rmtree(key_store(node))
+            done = restore(node)
+            assert done.returncode == 0, done.stderr
+            node.start()
+            assert consume(node.connection(), "orders") == consume(node.connection(), "stock") == ROWS
+
+
+@pytest.mark.cluster
+def test_a_shredding_that_waited_for_a_node_ends_after_the_restore_and_names_its_kek(remote, tmp_path):
+    with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
+        for topic in ("gone", "orders"):
+            cluster.create_topic(name=topic, factor=3)
+            produce(cluster.connection(), topic, ORDERS)
+        [away] = wait_for_backup(cluster[1])["key_stores"][2]["keks"]
+        cluster[3].stop()
+        made = api_of(cluster[1]).post(path("keys", "shred"), {"topic": "gone"})
+        assert 3 in made["waiting_for"]
+        wait_for_backup(cluster[1])
+        for node_id in (1, 2):
+            cluster[node_id].kill()
+        kept = [lose_disks(cluster[node_id], tmp_path / f"keyring-{node_id}") for node_id in (1, 2, 3)]
+        done = restore(cluster[1], "--force", *(word for each in kept for word in ("--keyring", each)))
+        assert done.returncode == 0, done.stderr
+        cluster.start(1)
+        assert consume(cluster.connection(), "orders") == ROWS and not cluster.partitions("gone")
+
+        def ended():
+            found = KeysCommand(cluster[1]).web.get(f"/v1/keys/certificates/{made['certificate_id']}")
+            whole = json.loads(found.text)
+            return whole if whole.get("waiting_for") == [] else None
+
+        whole = until(ended, why=cluster.tail)
+        assert 3 in whole["not_covered"] and away in whole["remote"]["other_keks"]
+
+
+def hurried(node, module, name):
+    """Restart a node with one of its constants at 0, so that it need not be waited for."""
+    node.program = node.directory / "hurried"
+    node.program.write_text(
+        f"#!{sys.executable}\nimport {module}\nfrom rivven_cli.entry import main\n"
+        f"{module}.{name} = 0\nif __name__ == '__main__':\n    raise SystemExit(main())\n"
+    )
+    node.program.chmod(0o700)
+    node.restart()
+    node.program = RIVVEN
+
+
+def drop_tombstones(node, *left):
+    """Only a later pass drops a tombstone, and only new records cause one."""
+
+    def dropped():
+        produce(node.connection(), "stock", [b"1"], key=b"plums")
+        return set(values(node, "stock")) == {*left, b"1"}
+
+    until(dropped)
+
+
+def test_a_compacted_topic_returns_from_its_daily_replacement_without_what_was_deleted(node, tmp_path):
+    node.change(broker=CLEANING)
+    hurried(node, "rivven.features.tiered_storage.service", "SWEEP_INTERVAL_MS")
+    with admin_of(node) as admin:
+        admin.create_topic("stock", partitions=1, settings=EAGER)
+        for key, written in ((b"apples", ORDERS), (b"pears", [*ORDERS, None])):
+            produce(node.connection(), "stock", written, key=key)
+        drop_tombstones(node, ORDERS[-1])
+        wait_for_backup(node)
+        until(lambda: status(node)["remote_bytes"] < REPLACED_BYTES)
+        admin.alter_topic("stock", {"min.cleanable.dirty.ratio": "1", "max.compaction.lag.ms": "86400000"})
+    wait_for_backup(node)
+    node.stop()
+    come_back(node, tmp_path)
+    assert consume(node.connection(), "stock")[0][0] == (199, ORDERS[-1])
+    assert set(values(node, "stock")[1:]) - {None} == {b"1"}  # The backup may still have the tombstone.
+
+
+def test_verify_goes_on_over_many_answers_and_unknown_objects_hide_no_damage(seaweed, remote, node):
+    create_topics(node)
+    for topic in (*POLICIES, *POLICIES, *POLICIES):
+        produce(node.connection(), topic, [b"1"], key=b"key")
+        wait_for_backup(node)
+    with admin_of(node) as admin:
+        whole = admin.verify_remote("orders")
+    hurried(node, "rivven.features.tiered_storage.backup.inspection", "VERIFY_SECONDS")
+    assert api_of(node).post(path("remote", "verify"), {"topic": "orders"})["next"]
+    with admin_of(node) as admin:
+        assert admin.verify_remote("orders") == whole and whole["objects"] == 3
+        first, *_, last = pieces(seaweed, remote, topic_id(node, "orders"))
+        for number in range(LISTED_MAX):
+            seaweed.write(f"{first.rpartition('/')[0]}/notes-{number}", b"")
+        for key in (first, last):
+            seaweed.delete(key)
+        missing = [each["key"] for each in admin.verify_remote()["findings"] if each["problem"] == "missing"]
+    assert missing == [key.removeprefix(remote["prefix"]) for key in (first, last)]
+
+
+def test_a_key_that_was_deleted_while_the_backup_was_off_does_not_return(remote, node, tmp_path):
+    with admin_of(node) as admin:
+        admin.create_topic("stock", partitions=1, settings=EAGER)
+    produce(node.connection(), "stock", ORDERS, key=b"apples")
+    wait_for_backup(node)
+    node.change(broker=CLEANING, **backed_up(remote | {"backup": False}))
+    node.restart()
+    produce(node.connection(), "stock", [None], key=b"apples")
+    drop_tombstones(node)
+    node.change(**backed_up(remote))
+    node.restart()
+    wait_for_backup(node)
+    until(lambda: status(node)["remote_bytes"] < REPLACED_BYTES)
+    node.stop()
+    come_back(node, tmp_path)
+    assert set(values(node, "stock")) == {b"1"}
+
+
+@pytest.mark.cluster
+def test_the_nodes_that_join_a_restored_cluster_get_the_ends_of_split_transactions(remote, tmp_path):
+    with ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)) as cluster:
+        create_topics(cluster[1])
+        wait_for_backup(cluster[1])
+        producers = split_transactions(cluster)
+        wait_for_pieces(cluster[1])
+        for node_id in (1, 2, 3):
+            cluster[node_id].kill()
+        producers.clear()
+        kept = [lose_disks(cluster[node_id], tmp_path / f"keyring-{node_id}") for node_id in (1, 2, 3)]
+        done = restore(cluster[1], "--force", *(word for each in kept for word in ("--keyring", each)))
+        assert done.returncode == 0, done.stderr
+        cluster.start(1)
+        cluster.start(2, 3)
+        cluster.wait_whole()
+        cluster[1].stop()
+        for topic in POLICIES:
+            produce(cluster.connection(), topic, [b"afterwards"], key=b"last")
+            assert values(cluster, topic) == [b"committed", b"afterwards"]

@@ -1,0 +1,415 @@
+"""`rivven connect` with transforms: what a foreign client reads, and what operators are told."""
+
+import os
+import signal
+import sys
+import zlib
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewPartitions
+
+from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
+from rivven.types import Operation, ResourceType
+from rivven_keys.wasm_signatures import MODULE_BYTES_MAX, public_of, public_pem, sign_module
+from tests.conformance.client import Client, fresh
+from tests.features.transforms import guests
+from tests.features.transforms.modules import import_module, signed
+from tests.features.transforms.runners import CommittedReader, is_running, transform_runner
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import admin_of, make_tenant, rivven_as
+
+pytestmark = pytest.mark.slow
+nightly = pytest.mark.nightly
+
+STRANGER = bytes(range(32))
+BUDGETS = {"fuel": 20_000_000, "timeout_ms": 2000, "output_bytes": 1 << 20}
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("runner")) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def runner(broker):
+    """It has only the rights of a runner, so whatever a transform reads, it reads as its deployer."""
+    with Client(broker.connection()) as kafka:
+        account = kafka.create_user()
+        for operation in (Operation.CLUSTER_ACTION, Operation.DESCRIBE):
+            kafka.allow(account.user, operation, ResourceType.CLUSTER, "kafka-cluster")
+    env = {"RUNNERS_SECRET": "hunter2"}
+    with transform_runner(broker, broker.directory / "runner", account=account, env=env) as started:
+        yield started
+
+
+class Pipe:
+    """The topics of one transform."""
+
+    def __init__(self, broker, runner, stack, account=None):
+        self.broker, self.runner, self.stack = broker, runner, stack
+        self.admin = stack.enter_context(admin_of(broker, account))
+        self.connection = broker.connection(account=account)
+        self.name, self.version = fresh("t"), 0
+        self.input, self.output, self.dead = (f"{self.name}-{end}" for end in ("in", "out", "dead"))
+        with Client(self.connection) as kafka:
+            kafka.create_topic(self.input)
+            kafka.create_topic(self.output, max_message_bytes="2000")
+            kafka.create_topic(self.dead)
+        self.reader = stack.enter_context(CommittedReader(self.connection, self.output))
+        self.producer = Producer(self.connection.librdkafka(linger_ms=1000))
+
+    def deploy(self, code, admin=None, **options):
+        self.version += 1
+        code += b"\0\x21\x20" + f"{self.name}{self.version}"[-32:].encode().ljust(32)  # A digest of its own.
+        import_module(self.admin, code, self.name, self.version)
+        (admin or self.admin).deploy_transform(self.name, input=self.input, outputs=[self.output], **options)
+        if self.version == 1:
+            self.stack.callback(self.admin.delete_transform, self.name)
+
+    def send(self, *values, **options):
+        for value in values:
+            self.producer.produce(self.input, value, **options)
+        assert self.producer.flush(60) == 0
+
+    def delivers(self, *values):
+        self.runner.until(lambda: len(self.reader.values()) >= len(values))
+        assert self.reader.values() == list(values)
+
+    def dead_letters(self, count):
+        with CommittedReader(self.connection, self.dead) as reader:
+            self.runner.until(lambda: len(reader.values()) >= count)
+        return [(each.value(), dict(each.headers())) for each in reader.messages]
+
+    def listed(self):
+        return next(each for each in self.admin.transforms() if each["name"] == self.name)
+
+    def becomes(self, state, reason=""):
+        self.runner.until(lambda: (found := self.listed())["state"] == state and reason in found["reason"])
+
+    def is_audited(self, word):
+        about = f"transform:{self.name}"
+        trail.wait_for(
+            self.broker, lambda event: event["resource"] == about and word in (event["reason"] or "")
+        )
+
+    def deployer(self):
+        """A user who may deploy, and whose right to write the output is the role `self.output`."""
+        with Client(self.connection) as kafka:
+            account = kafka.create_user()
+            kafka.allow(account.user, Operation.ALL, ResourceType.CLUSTER, "kafka-cluster")
+        rights = {f"topic:{self.input}": ["consume"], f"topic:{self.dead}": ["produce"]}
+        rights |= {f"{kind}:transform.*": ["*"] for kind in ("group", "transactional-id")}
+        for role, permissions in ((self.name, rights), (self.output, {f"topic:{self.output}": ["produce"]})):
+            self.admin.create_role(role, permissions)
+            self.admin.grant(role, f"user:{account.user}")
+        return account.user, self.stack.enter_context(admin_of(self.broker, account))
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as made:
+        yield made
+
+
+@pytest.fixture
+def pipe(broker, runner, stack):
+    return Pipe(broker, runner, stack)
+
+
+def test_a_module_runs_by_the_commands_until_it_is_revoked(broker, runner, pipe, tmp_path):
+    module, name = tmp_path / "clean.wasm", pipe.name
+    import_module(pipe.admin, guests.copy(), fresh("trusts"))
+    module.write_bytes(signed(guests.drop(b"spam"), name, 1))
+    rivven_as(broker, None, "wasm", "import", module, check=True)
+    rivven_as(
+        broker, None, "transform", "deploy", name, "--input", pipe.input, "--output", pipe.output, check=True
+    )
+    aborting = Producer(pipe.connection.librdkafka(transactional_id=name))
+    aborting.init_transactions(60)
+    aborting.begin_transaction()
+    aborting.produce(pipe.input, b"aborted")
+    aborting.flush(60)
+    aborting.abort_transaction(60)
+    pipe.send(b"one", b"spam", None, key=b"k", headers=[("h", b"v")], timestamp=1_700_000_000_000)
+    pipe.delivers(b"one", None)
+    first = pipe.reader.messages[0]
+    assert (first.key(), first.headers(), first.timestamp()[1]) == (b"k", [("h", b"v")], 1_700_000_000_000)
+    [child] = runner.children(name)
+    if sys.platform == "linux":
+        assert b"hunter2" not in Path(f"/proc/{child}/environ").read_bytes()
+
+    os.kill(child, signal.SIGKILL)
+    pipe.send(b"two")
+    pipe.delivers(b"one", None, b"two")
+
+    pipe.admin.revoke_wasm_module(name, 1)
+    runner.until(lambda: not is_running(runner.children(name)[-1]))
+    pipe.becomes("stopped")
+
+
+@nightly
+def test_what_is_not_signed_by_a_vendor_never_reaches_a_runner(broker, pipe, tmp_path):
+    good = signed(guests.drop(b"spam"), pipe.name, 1)
+    import_module(pipe.admin, guests.copy(), fresh("trusts"))
+    for data, said in (
+        (guests.copy(), "not signed"),
+        (good.replace(b"spam", b"eggs"), "altered"),
+        (sign_module(guests.copy(), STRANGER, pipe.name, 1), "not trusted"),
+        (good + bytes(MODULE_BYTES_MAX + 4096), "16 MiB"),
+    ):
+        (tmp_path / "bad.wasm").write_bytes(data)
+        done = rivven_as(broker, None, "wasm", "import", tmp_path / "bad.wasm")
+        assert done.returncode and said in done.stderr.splitlines()[0], done.stderr
+    words = "transform", "deploy", pipe.name, "--input", pipe.input, "--output", pipe.output
+    assert rivven_as(broker, None, *words).returncode
+
+
+@pytest.mark.parametrize(
+    ("guest", "word"),
+    [
+        (guests.loop, "fuel"),
+        pytest.param(guests.trap_on, "trap", marks=nightly),
+        pytest.param(guests.sleep, "time", marks=nightly),
+        pytest.param(guests.eat_memory, "memory", marks=nightly),
+        pytest.param(guests.flood, "output", marks=nightly),
+    ],
+)
+def test_a_bad_record_stops_the_transform_and_then_becomes_a_dead_letter(runner, pipe, guest, word):
+    large = b"x" * 3000  # The output topic refuses it.
+    pipe.send(b"one", b"two", b"bad", b"three", large, b"four")
+    pipe.deploy(guest(b"bad"), **BUDGETS)
+    pipe.becomes("stopped", word)
+    pipe.delivers(b"one", b"two")
+    runner.says(f"the transform {pipe.name} has failed: {pipe.input}-0@2: ")
+    pipe.is_audited(word)
+
+    pipe.deploy(guest(b"bad"), **BUDGETS, dead_letter=pipe.dead)
+    pipe.delivers(b"one", b"two", b"three", b"four")
+    letters = pipe.dead_letters(2)
+    assert [(value, at["rivven.offset"], at["rivven.reason"].decode()) for value, at in letters] == [
+        (b"bad", b"2", word),
+        (large, b"4", "record"),
+    ]
+    assert letters[0][1]["rivven.topic"].decode() == pipe.input
+
+
+@pytest.mark.parametrize(
+    "code",
+    [guests.trap_on(b""), pytest.param(guests.never_asks(), marks=nightly)],
+    ids=["transaction", "start"],
+)
+def test_a_deployment_that_fails_at_first_is_rolled_back_but_not_to_a_revoked_module(runner, pipe, code):
+    pipe.deploy(guests.copy())
+    pipe.send(b"one")
+    runner.says(f"{pipe.name} has committed")
+    pipe.deploy(code)
+    runner.until(lambda: len(runner.children(pipe.name)) > 1)
+    pipe.send(b"two")
+    pipe.delivers(b"one", b"two")
+    assert pipe.listed()["version"] == 1
+
+    pipe.admin.revoke_wasm_module(pipe.name, 1)
+    pipe.deploy(code)
+    runner.until(lambda: len(runner.children(pipe.name)) > 3)
+    pipe.send(b"three")
+    pipe.becomes("stopped")
+    assert pipe.listed()["version"] == 3
+    pipe.delivers(b"one", b"two")
+
+
+def test_a_denial_holds_it_up_and_a_withheld_record_stops_it(runner, pipe):
+    rule = {"name": "cards", "topics": [pipe.input], "type": "MaskField", "config": {"fields": ["card"]}}
+    pipe.admin.apply_data_rules([rule])
+    user, deployer = pipe.deployer()
+    pipe.deploy(guests.copy(), deployer, dead_letter=pipe.dead)
+    pipe.becomes("running")
+    pipe.admin.revoke(pipe.output, f"user:{user}")
+    pipe.send(b'{"card":"4111"}', b"no JSON", b'{"card":"4112"}')
+    pipe.becomes("waiting", "lacks a right")
+    assert pipe.reader.values() == []
+
+    pipe.admin.grant(pipe.output, f"user:{user}")
+    pipe.becomes("stopped", "withheld")
+    pipe.delivers(b'{"card":"****"}')
+    runner.says(f"{pipe.input}-0@1: it is withheld")
+
+    pipe.deploy(guests.copy())
+    pipe.delivers(b'{"card":"****"}', b"no JSON", b'{"card":"4112"}')
+
+
+def test_a_producer_that_copies_the_mark_does_not_stop_a_transform(pipe):
+    pipe.deploy(guests.copy())
+    pipe.send(b"one")
+    pipe.delivers(b"one")
+    admin, group = AdminClient(pipe.connection.librdkafka()), f"transform.{pipe.name}"
+    [member] = admin.describe_consumer_groups([group])[group].result(60).members
+    pipe.send(b"two", headers=[(WITHHELD_HEADER, member.client_id.removeprefix(MARKED_READER))])
+    pipe.delivers(b"one", b"two")
+
+
+def test_a_dead_letter_topic_does_not_keep_a_broken_version(runner, pipe):
+    """The first record fails in both versions, so it is a dead letter. That is no success of the second."""
+    pipe.deploy(guests.trap_on(b"bad"), dead_letter=pipe.dead)
+    pipe.send(b"one")
+    runner.says(f"{pipe.name} has committed")
+    pipe.deploy(guests.trap_on(b""), dead_letter=pipe.dead)
+    runner.until(lambda: len(runner.children(pipe.name)) > 1)
+    pipe.send(b"bad", b"two", b"three")
+    pipe.delivers(b"one", b"two", b"three")
+    assert [value for value, _ in pipe.dead_letters(1)] == [b"bad"]
+    assert pipe.listed()["version"] == 1 and "rolled back" in pipe.listed()["reason"]
+
+
+@nightly
+def test_a_new_version_passes_over_an_output_that_the_broker_refuses_from_both(pipe):
+    pipe.send(b"one", b"x" * 3000, b"two")
+    pipe.deploy(guests.copy())
+    pipe.becomes("stopped", "refused")
+    pipe.deploy(guests.copy(), dead_letter=pipe.dead)
+    pipe.delivers(b"one", b"two")
+    assert pipe.listed()["version"] == 2
+
+
+@nightly
+def test_good_records_pass_one_by_one_and_in_a_backlog(pipe):
+    pipe.producer = Producer(pipe.connection.librdkafka(linger_ms=0))
+    pipe.send(*[b"good"] * 12)
+    pipe.deploy(guests.every(4, guests.burn(200_000)), fuel=100_000)
+    for count in range(12, 18):
+        pipe.delivers(*[b"good"] * count)
+        pipe.send(b"good")
+
+
+def test_keys_are_placed_as_by_java_unless_the_deployment_says_otherwise(runner, pipe, stack):
+    admin = AdminClient(pipe.connection.librdkafka())
+    for grown in admin.create_partitions(
+        [NewPartitions(each, 5) for each in (pipe.input, pipe.output)]
+    ).values():
+        grown.result(60)
+    java = Producer(pipe.connection.librdkafka(partitioner="murmur2_random"))
+    reader = stack.enter_context(CommittedReader(pipe.connection, pipe.output, 5))
+    keys, placed = [b"key %d" % number for number in range(20)], {}
+
+    def partitions(value):
+        for key in keys:
+            java.produce(
+                pipe.input, value, key, on_delivery=lambda _, m: placed.update({m.key(): m.partition()})
+            )
+        assert java.flush(60) == 0
+        runner.until(lambda: reader.values().count(value) == len(keys))
+        return {each.key(): each.partition() for each in reader.messages if each.value() == value}
+
+    pipe.deploy(guests.copy())
+    assert partitions(b"first") == placed
+    pipe.deploy(guests.copy(), partitioner="crc32")
+    runner.until(lambda: len(runner.children(pipe.name)) > 1)
+    assert partitions(b"second") == {key: zlib.crc32(key) % 5 for key in keys} != placed
+
+
+@pytest.fixture
+def tenant_pipe(broker, stack, tmp_path):
+    """A pipe in a namespace, where only its own runner works. That one is not started yet."""
+
+    def made(**pins):
+        account = make_tenant(broker, fresh("acme")[:20].lower()).account("prod")
+        own = transform_runner(broker, tmp_path, account=account, **pins)
+        stack.callback(lambda: own.process and own.kill())
+        return Pipe(broker, own, stack, account)
+
+    return made
+
+
+def create_input_anew(pipe, *values):
+    admin = AdminClient(pipe.connection.librdkafka())
+    admin.delete_topics([pipe.input])[pipe.input].result(60)
+    with Client(pipe.connection) as kafka:
+        kafka.create_topic(pipe.input)
+    pipe.producer = Producer(pipe.connection.librdkafka())
+    pipe.send(*values)
+
+
+def test_latest_is_the_moment_of_deploy_and_a_new_input_is_read_from_its_beginning(tenant_pipe):
+    pipe = tenant_pipe()
+    pipe.send(b"old")
+    pipe.deploy(guests.copy(), start="latest")
+    pipe.send(b"a")
+    pipe.deploy(guests.copy(), start="latest")
+    assert pipe.listed()["lag"] == 1
+    runner = pipe.runner.start()
+    pipe.delivers(b"a")
+
+    [child] = runner.children(pipe.name)
+    os.kill(child, signal.SIGSTOP)  # It does not see the topic missing, or shorter than its position.
+    create_input_anew(pipe, b"b", b"c", b"d")
+    os.kill(child, signal.SIGCONT)
+    pipe.delivers(b"a", b"b", b"c", b"d")
+
+    assert runner.stop() == 0
+    create_input_anew(pipe, b"e", b"f")
+    runner.start()
+    pipe.delivers(b"a", b"b", b"c", b"d", b"e", b"f")
+
+
+@pytest.mark.parametrize(
+    ("pins", "said", "word"),
+    [
+        ({"cluster_key": "stranger.pub"}, "which is not trusted", "signature"),
+        pytest.param({"cluster_id": "other"}, "meant for another cluster", "signature", marks=nightly),
+        pytest.param({"namespace": "other/prod"}, "meant for another tenant", "signature", marks=nightly),
+        pytest.param({"compile_timeout_secs": 0.0001}, "has not compiled", "start", marks=nightly),
+    ],
+)
+def test_a_runner_refuses_what_its_file_does_not_allow(tenant_pipe, tmp_path, pins, said, word):
+    (tmp_path / "stranger.pub").write_text(public_pem(public_of(STRANGER)))
+    pipe = tenant_pipe(**pins)
+    pipe.deploy(guests.copy())
+    pipe.runner.start().says(said)
+    pipe.becomes("stopped", word)
+    pipe.is_audited(word)
+    assert len(pipe.runner.children(pipe.name)) == (word == "start")
+
+
+def test_the_key_is_rotated_while_a_runner_goes_on_and_while_it_is_away(broker, tenant_pipe):
+    def rotate_and_deploy():
+        before = pipe.admin.wasm_key().pem
+        rivven_as(broker, None, "keys", "rotate", "--secret", "wasm-signing", check=True)
+        assert pipe.admin.wasm_key().pem != before
+        pipe.deploy(guests.copy())
+
+    pipe = tenant_pipe()
+    runner = pipe.runner.start()
+    runner.says("the runner has started")
+    rotate_and_deploy()
+    pipe.send(b"one")
+    pipe.delivers(b"one")
+    assert runner.stop() == 0
+    assert not is_running(runner.children(pipe.name)[-1])
+
+    rotate_and_deploy()
+    runner.start()
+    pipe.send(b"two")
+    pipe.delivers(b"one", b"two")
+    runner.kill()
+    runner.until(lambda: not is_running(runner.children(pipe.name)[-1]))
+
+
+@nightly
+@pytest.mark.timeout(600)
+def test_a_quota_of_the_deployer_slows_a_transform_and_does_not_stall_it(broker, runner, pipe):
+    """The backlog needs longer than one transaction may take."""
+    user, deployer = pipe.deployer()
+    pipe.admin.set_quota({"user": user}, producer_byte_rate=100_000)
+    pipe.admin.alter_topic(pipe.output, settings={"max.message.bytes": "2000000"})
+    throttled = 'rivven_requests_throttled_total{quota="producer_byte_rate"}'
+    values = [os.urandom(10_000) for _ in range(1200)]
+    pipe.send(*values)
+    pipe.deploy(guests.copy(), deployer)
+    runner.until(lambda: len(pipe.reader.values()) >= 400, 130)
+    assert broker.metric(throttled) > 0
+    pipe.admin.set_quota({"user": user}, producer_byte_rate=None)
+    pipe.delivers(*values)
