@@ -16,11 +16,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from benches import kafka, loads, measures, results, starts
-from benches.checkouts import BASELINE, OURS, ROOT, Candidate, candidate_of
-from benches.comparisons import EARLIER, RIVVEN
-from benches.report import Report
-from benches.scenarios import Scenarios
+from benches.harness import loads, measures, results
+from benches.harness.checkouts import BASELINE, OURS, ROOT, Candidate, candidate_of
+from benches.harness.comparisons import EARLIER, RIVVEN
+from benches.harness.report import Report
+from benches.scenarios import kafka, starts
+from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
 PLANNED_S = {"kafka": 420, "cluster": 400}

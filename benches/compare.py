@@ -16,13 +16,13 @@ from contextlib import contextmanager
 from itertools import product
 from pathlib import Path
 
-from benches import measures
-from benches.brokers import Rivven
-from benches.checkouts import ROOT, Candidate, candidate_of
-from benches.comparisons import verdict
-from benches.loads import by_shape, select
-from benches.report import Report, number, table
-from benches.sides import rivven_side
+from benches.harness import measures
+from benches.harness.brokers import Rivven
+from benches.harness.checkouts import ROOT, Candidate, candidate_of
+from benches.harness.comparisons import verdict
+from benches.harness.loads import by_shape, select
+from benches.harness.report import Report, number, table
+from benches.harness.sides import rivven_side
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tools.native import COMPILED
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final
 
-from benches.report import Report
-from benches.wide_requests import wide_requests
+from benches.harness.report import Report
+from benches.harness.wide_requests import wide_requests
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import DeleteTopicsRequest
 from tests.conformance.client import Client

@@ -1,4 +1,4 @@
-// Producers and consumers of the Java client for benches/java.py. Each line of input gets one of output.
+// Producers and consumers of the Java client for benches/harness/java.py. Each line of input gets one of output.
 import java.io.BufferedReader;
 import java.io.FileReader;
 import java.io.InputStreamReader;

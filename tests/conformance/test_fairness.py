@@ -9,7 +9,7 @@ import select
 
 import pytest
 
-from benches.wide_requests import wide_request, wide_requests
+from benches.harness.wide_requests import wide_request, wide_requests
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.messages import REQUESTS as DECLARED
 from rivven.protocol.schema import fields_of

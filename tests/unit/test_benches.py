@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from benches import measures, results
 from benches.__main__ import NAMES, run_apart
-from benches.checkouts import ROOT
 from benches.compare import ROWS
-from benches.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison, Sample, verdict
-from benches.loads import LOADS, select
-from benches.plot import Ratio, plot
-from benches.report import Report
+from benches.harness import measures, results
+from benches.harness.checkouts import ROOT
+from benches.harness.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison, Sample, verdict
+from benches.harness.loads import LOADS, select
+from benches.harness.plot import Ratio, plot
+from benches.harness.report import Report
 from tests.architecture.test_wording import avoided, long_sentences
 
 PAGES = (results.README, results.SPEED_PAGE)

@@ -8,7 +8,7 @@ from threading import Thread
 import pytest
 from confluent_kafka import Consumer, Producer
 
-import benches.wire
+import benches.harness.wire
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -149,7 +149,7 @@ def test_requests_that_take_turns_all_arrive_in_order_though_their_sender_has_go
 
 def test_a_tenant_that_keeps_the_loop_busy_is_throttled_without_any_quota(broker):
     loud, quiet = make_tenant(broker, "loud"), make_tenant(broker, "quiet")
-    flood = benches.wire.produce_request("orders", 1, b"x", acks=0) * 1000
+    flood = benches.harness.wire.produce_request("orders", 1, b"x", acks=0) * 1000
     with Client(loud.connection(protocol="sasl_plaintext")) as sender, Client(quiet.connection()) as client:
         for each in sender, client:
             each.create_topic("orders", flush_messages="1000000")

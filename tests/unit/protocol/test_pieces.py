@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from benches.wide_requests import wide_requests
+from benches.harness.wide_requests import wide_requests
 from rivven.protocol import messages as m
 from rivven.protocol.pieces import _elements, abreast, emptied, join, pieces
 

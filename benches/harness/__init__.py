@@ -1,0 +1,1 @@
+"""What the scenarios share: brokers, clients, loads, measurements and reports."""

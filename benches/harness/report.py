@@ -1,0 +1,147 @@
+"""Collects numbers, and prints them as they come."""
+
+from __future__ import annotations
+
+import datetime
+import operator
+import os
+import platform
+import subprocess
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import confluent_kafka
+
+from benches.harness.comparisons import Comparison
+from benches.harness.librdkafka import CLIENT_NICENESS
+
+WORST_ROWS = 3
+_COMPARISONS = {"<": operator.lt, "<=": operator.le, ">=": operator.ge}
+_LOAD_AT_START = os.getloadavg()[0]  # above 0.5 other work disturbs the numbers, latencies and stalls most
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One number."""
+
+    group: str
+    broker: str
+    case: str
+    value: float
+    unit: str
+    target: str = ""
+    """A comparison and a number, such as `<= 5`."""
+
+    @property
+    def verdict(self) -> str:
+        if not self.target:
+            return ""
+        comparison, bound = self.target.split()
+        return self.target + ("" if _COMPARISONS[comparison](self.value, float(bound)) else ", **missed**")
+
+
+class Report:
+    """What a run has found, in the order it was measured. `changed` hears of each addition."""
+
+    def __init__(self, command: str, changed: Callable[[], object] = lambda: None) -> None:
+        self.command, self.changed, self.machine = command, changed, machine()
+        self.rows: list[Row] = []
+        self.comparisons: list[Comparison] = []
+        self.notes: list[str] = []
+        self.sections: dict[str, str] = {}
+        self.incomplete: list[str] = []
+        """The scenarios and rows that failed, or have not run to their end."""
+
+    def section(self, group: str, text: str) -> None:
+        """A group that brings its own Markdown."""
+        self.sections[group] = text
+        print(f"\n{text}\n", flush=True)
+        self.changed()
+
+    def add(self, group: str, broker: str, case: str, value: float, unit: str, target: str = "") -> None:
+        row = Row(group, broker, case, value, unit, target)
+        self.rows.append(row)
+        print(f"{group:22} {broker:16} {case:58} {number(value):>10} {unit:9} {row.verdict}", flush=True)
+        self.changed()
+
+    def compared(self, comparison: Comparison) -> None:
+        self.comparisons.append(comparison)
+        for side, samples in comparison.samples.items():
+            figures = (
+                f"{number(comparison.median(side, each))} {comparison.unit_of(each)}"
+                for each in comparison.figures
+            )
+            cores = (f"{who} {comparison.cores(side, who):.2f}" for who in ("broker", "client", "compiler"))
+            said = f"{', '.join(figures)}; {len(samples)} turns; cores: {', '.join(cores)}"
+            print(f"{comparison.name:32}{comparison.names[side]:18}{said}", flush=True)
+        self.changed()
+
+    def note(self, text: str) -> None:
+        """Something a reader of the numbers has to know; said once."""
+        if text not in self.notes:
+            self.notes.append(text)
+            print(f"note: {text}", flush=True)
+            self.changed()
+
+    def groups(self) -> dict[str, str]:
+        """The Markdown of each group."""
+        return {
+            group: _condensed([row for row in self.rows if row.group == group])
+            for group in dict.fromkeys(row.group for row in self.rows)
+        } | self.sections
+
+
+def _condensed(rows: list[Row]) -> str:
+    """One line for each figure. A long list under one upper limit shows only its worst cases."""
+    judged, remark = [row for row in rows if row.target], ""
+    limits = {row.target for row in judged}
+    if len(judged) > WORST_ROWS and len(limits) == 1 and limits.pop().startswith("<="):
+        worst = [row.case for row in sorted(judged, key=lambda row: -row.value)[:WORST_ROWS]]
+        rows = [row for case in worst for row in rows if row.case == case]
+        missed = sum(row.verdict != row.target for row in judged)
+        remark = f"The worst {WORST_ROWS} of {len(judged)} cases, of which {missed} missed the target.\n\n"
+    lines = []
+    for case in dict.fromkeys(row.case for row in rows):
+        for index, row in enumerate(row for row in rows if row.case == case):
+            lines.append(["" if index else case, row.broker, number(row.value), row.unit, row.verdict])
+    return remark + table(["case", "of", "figure", "unit", "target"], lines)
+
+
+def table(head: list[str], rows: list[list[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in [head, ["---"] * len(head), *rows])
+
+
+def number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
+
+
+def machine() -> dict[str, str]:
+    """What the numbers were measured on."""
+    return {
+        "date": datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%d %H:%M UTC"),
+        "processor": f"{os.cpu_count()} x {_processor()}",
+        "memory": f"{os.sysconf('SC_PAGE_SIZE') * os.sysconf('SC_PHYS_PAGES') / 2**30:.0f} GiB",
+        "system": f"{platform.system()} {platform.release()}",
+        "python": platform.python_version(),
+        "client": f"librdkafka {confluent_kafka.libversion()[0]} in confluent-kafka, at niceness "
+        f"{CLIENT_NICENESS} beside the broker",
+        "commit": commit_of(Path(__file__).parent),
+        "load average at the start": f"{_LOAD_AT_START:.1f}",
+    }
+
+
+def _processor() -> str:
+    for line in Path("/proc/cpuinfo").read_text().splitlines() if sys.platform == "linux" else []:
+        if line.startswith("model name"):
+            return line.partition(":")[2].strip()
+    return platform.machine()
+
+
+def commit_of(checkout: Path) -> str:
+    """The short name of the commit that is checked out there."""
+    done = subprocess.run(
+        ["git", "rev-parse", "--short", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False
+    )
+    return done.stdout.strip() or "unknown"
