@@ -150,11 +150,11 @@ def restore(
     output: str,
 ) -> None:
     """Fill an empty data directory from the backup in the bucket, to found the cluster again."""
-    from rivven.features.tiered_storage.backup import restore as restoring
+    from rivven.features.tiered_storage.backup import restore
 
     config = load_with_data(path, data_dir)
     with start_failures():
-        found = restoring.restore(config, restoring.RestoreOptions(dry_run, force, keyrings, without))
+        found = restore.restore(config, restore.RestoreOptions(dry_run, force, keyrings, without))
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:
         warn(f"left out: {', '.join(found['left_out'])}")

@@ -49,7 +49,7 @@ class TransformRunner:
         self.admin = Admin(given=profile, timeout_s=5)
         self.admin.api  # noqa: B018 - a missing admin.url is refused at the start
         self.pins = Pins(trust, profile.realm or profile.login[1])
-        self._keepers: dict[str, TransformKeeper] = {}
+        self._keepers: dict[str, TransformSupervisor] = {}
         self._complaints: set[str] = set()
 
     def run(self) -> None:
@@ -85,7 +85,7 @@ class TransformRunner:
                     f"the one in {self.pins.path}"
                 )
             elif old is None or not old.is_alive():
-                self._keepers[name] = TransformKeeper(self, item)
+                self._keepers[name] = TransformSupervisor(self, item)
                 self._keepers[name].start()
             elif old.serial != item["serial"]:
                 old.withdrawn.set()  # Its successor has the same transactional id, and waits for its end.
@@ -111,7 +111,7 @@ class TransformRunner:
         return {"name": deployment.name, "settings": settings | {"security.protocol": protocol}}
 
 
-class TransformKeeper(threading.Thread):
+class TransformSupervisor(threading.Thread):
     """Looks after one serial number of one transform."""
 
     def __init__(self, runner: TransformRunner, item: Message) -> None:

@@ -37,7 +37,7 @@ from rivven.rights.live_roles import open_roles
 if TYPE_CHECKING:
     from rivven.app.cluster_keys import NodeKeys
     from rivven.features.bridges.runtime import LiveBridges
-    from rivven.features.tenants.runtime import TenantCare
+    from rivven.features.tenants.runtime import TenantRuntime
     from rivven.features.tenants.usage.reporter import NodeUsage
 
 
@@ -120,10 +120,10 @@ class Broker:
         s.auditing.ready(s.network.addresses())
 
     @cached_property
-    def _tenant_care(self) -> TenantCare:
-        from rivven.features.tenants.runtime import TenantCare
+    def _tenant_care(self) -> TenantRuntime:
+        from rivven.features.tenants.runtime import TenantRuntime
 
-        return TenantCare(self.services)
+        return TenantRuntime(self.services)
 
     def _care_for_tenants(self, _events: object = ()) -> None:
         """Start the trails, keys and ends of tenants as soon as there is one."""

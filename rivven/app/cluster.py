@@ -26,7 +26,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.disk_survey import DiskSurvey
-from rivven.cluster.membership.handshake import Greeter, failure_of, raise_if_final
+from rivven.cluster.membership.handshake import Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeRoster, Standing
@@ -100,7 +100,7 @@ class Cluster:
         self.links = PeerNetwork(config, None if self._role.alone else config_path, clock)
         self.links.bind()
         self._roster = NodeRoster(self.links.address, os.urandom(8).hex())
-        self.greeter = Greeter(
+        self.greeter = Handshaker(
             config.node.id,
             self._roster,
             self.links,

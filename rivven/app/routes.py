@@ -19,8 +19,8 @@ from rivven.features.caches import routes as caches
 from rivven.features.data_rules.routes import dry_run as rule_trials
 from rivven.features.data_rules.routes import pii
 from rivven.features.data_rules.routes import rules as data_rules
-from rivven.features.tenants.routes import deletion as endings
 from rivven.features.tenants.routes import (
+    deletion,
     idp_issuers,
     invitations,
     namespaces,
@@ -44,6 +44,7 @@ from rivven.http.admin import (
     kinds,
     metadata,
     node_urls,
+    ownership_labels,
     policies,
     quotas,
     roles,
@@ -55,7 +56,6 @@ from rivven.http.admin import (
     transactions,
     users,
 )
-from rivven.http.admin import ownership_labels as marks
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.places import in_each_realm
 from rivven.http.admin.routes import Route
@@ -102,7 +102,7 @@ def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route
         *bridges.routes(services.metadata, services.bridges, services.region or ""),
         *idp_issuers.routes(services),
         *token_exchange.routes(services),
-        *endings.routes(services),
+        *deletion.routes(services),
         *document.routes(),
     ]
     seen: set[tuple[str, str]] = set()
@@ -121,7 +121,7 @@ def _security(services: AdminServices) -> list[Route]:
         lambda own: roles.routes(own.roles, own.metadata),
         lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata),
-        lambda own: marks.routes(own.metadata),
+        lambda own: ownership_labels.routes(own.metadata),
         *(partial(_of_kind, family) for family in DECLARED if family in NESTED),
     ]
     of_root = (row for family in DECLARED if family not in NESTED for row in _of_kind(family, services))

@@ -163,7 +163,7 @@ class CheckpointedLog(Protocol):
     def checkpoint_saved(self, entry: CheckpointEntry) -> None: ...
 
 
-class CheckpointKeeper:
+class CheckpointManager:
     """Writes the checkpoint, and belongs to the event loop.
 
     `table` has all partitions, also those not opened yet.

@@ -13,7 +13,7 @@ from functools import partial
 from rivven.errors import DiskFull, RivvenError
 from rivven.log.aborted import AbortedIndex
 from rivven.log.aborted_files import encode_index, unsaved_indexes
-from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointKeeper
+from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointManager
 from rivven.log.committer import SYNCFS_FROM
 from rivven.log.context import LogContext
 from rivven.log.files import Files
@@ -31,7 +31,7 @@ Saved = list[tuple[str, bytes]]
 
 async def close_cleanly(
     context: LogContext,
-    keeper: CheckpointKeeper,
+    keeper: CheckpointManager,
     logs: Collection[PartitionLog],
     path: str,
     *,

@@ -15,7 +15,7 @@ from uuid import UUID
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, RivvenError, StorageFailed
-from rivven.log.checkpoint import CheckpointKeeper, DurableEnds
+from rivven.log.checkpoint import CheckpointManager, DurableEnds
 from rivven.log.committer import Committer
 from rivven.log.encryption.frame_buffers import FrameBuffers
 from rivven.log.encryption.hot_tail import HotMemory
@@ -147,7 +147,7 @@ class LogContext:
         limits: LogLimits,
         events: LogEvents,
         opener: BatchOpener,
-        checkpoints: CheckpointKeeper,
+        checkpoints: CheckpointManager,
         cache: FileCache,
         durable_ends: DurableEnds,
         keys: SegmentKeys | None = None,

@@ -26,7 +26,7 @@ from rivven.log.checkpoint import (
     CHECKPOINT_VERSION,
     CLEAN_FLAG,
     ENDS_NAME,
-    CheckpointKeeper,
+    CheckpointManager,
     CheckpointTable,
     DurableEnds,
     PartitionKey,
@@ -146,7 +146,7 @@ class LogDirectory:
             limits = LogLimits()
         cache = FileCache(records, limits.open_files)
         files = SharingFiles(files, cache, one_disk=state.one_disk)
-        keeper = CheckpointKeeper(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
+        keeper = CheckpointManager(files, f"{path}/{CHECKPOINT_NAME}", threads, state.table)
 
         def failed(error: OSError) -> None:
             directory._failed(error)

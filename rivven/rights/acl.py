@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.roles import Memberships, NoRoles, roles_of_subject
-from rivven.rights.rule_index import RuleBook, RuleSource, View
+from rivven.rights.rule_index import RuleIndex, RuleSource, View
 from rivven.types import AclBinding, Operation, PatternType, ResourceType
 
 ENGINE = "acl"
@@ -42,7 +42,7 @@ class AclAuthorizer:
         *,
         allow_everyone_if_no_acl_found: bool = False,
     ) -> None:
-        self.book = RuleBook(
+        self.book = RuleIndex(
             ENGINE, source, _words, allow_everyone_if_no_acl_found=allow_everyone_if_no_acl_found
         )
         self._roles: Memberships = roles or NoRoles()

@@ -59,7 +59,7 @@ class Ceiling(Protocol):
 
 
 class Barrier(Protocol):
-    """Is asked before super users and engines. `wall.Wall` implements it."""
+    """Is asked before super users and engines. `TenantIsolation` implements it."""
 
     def refusal(self, subject: Subject) -> Decision | None:
         """The denial for a subject that may do nothing here."""
@@ -160,7 +160,7 @@ class AuthorizerChain:
             self._forget()
 
     def forget_all(self) -> None:
-        """Empty the cache, and those of the engines that keep their answers in a `RuleBook`."""
+        """Empty the cache, and those of the engines that keep their answers in a `RuleIndex`."""
         self._forget()
         for engine in self.engines.values():
             if (book := getattr(engine, "book", None)) is not None:

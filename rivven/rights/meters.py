@@ -259,7 +259,7 @@ class Meter:
 
 
 class Meters:
-    """The meters of one node, and its side of the exchange with the `UsageBook`."""
+    """The meters of one node, and its side of the exchange with the `QuotaAllocator`."""
 
     def __init__(
         self,

@@ -69,7 +69,7 @@ def divide(amount: float, wishes: Mapping[K, float]) -> dict[K, float]:
     return parts
 
 
-class UsageBook:
+class QuotaAllocator:
     """`name` differs between books. `sums` are the figures that nodes are told of each other."""
 
     def __init__(self, name: str, sums: Collection[str], now: float) -> None:

@@ -13,7 +13,7 @@ from rivven.core.actions import Permit, WordError, check_role_name, grants_of, p
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.chain import SCOPE
 from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of
-from rivven.rights.rule_index import RuleBook, View
+from rivven.rights.rule_index import RuleIndex, View
 from rivven.types import AclBinding, Operation, ResourceType
 
 ENGINE = "rbac"
@@ -35,7 +35,7 @@ class RbacAuthorizer:
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._roles = roles
-        self.book = RuleBook(ENGINE, roles.rules, self._words)
+        self.book = RuleIndex(ENGINE, roles.rules, self._words)
         self._roles_version = -1
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
@@ -110,7 +110,7 @@ class _Scope:
                 roles.append(parsed)
         self.roles = tuple(f"Role:{role}" for role in roles)
         rules = tuple(rule for rule, _ in rules_of("Scope:", permits, in_namespace=in_namespace))
-        self.book = RuleBook(SCOPE, lambda: (1, rules), lambda _rule: ("within the scope", "scope"))
+        self.book = RuleIndex(SCOPE, lambda: (1, rules), lambda _rule: ("within the scope", "scope"))
         self.book.refresh()
 
     @property
@@ -123,7 +123,7 @@ class ScopeCeiling:
     """Implements `chain.Ceiling` over the entries `parse_scope` accepts; any other lets nothing through."""
 
     def __init__(self, roles: RoleDirectory) -> None:
-        self._by_role = RuleBook(SCOPE, roles.rules, lambda rule: role_words(rule, roles.place(rule)))
+        self._by_role = RuleIndex(SCOPE, roles.rules, lambda rule: role_words(rule, roles.place(rule)))
         self._in_namespace = roles.in_namespace
         self._scopes: OrderedDict[tuple[str, ...], _Scope] = OrderedDict()
 

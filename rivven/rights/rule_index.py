@@ -30,7 +30,7 @@ class View:
 
     __slots__ = ("_answers", "_book", "host", "principals")
 
-    def __init__(self, book: RuleBook, principals: tuple[str, ...], host: str) -> None:
+    def __init__(self, book: RuleIndex, principals: tuple[str, ...], host: str) -> None:
         self._book = book
         self.principals = principals
         self.host = host
@@ -49,7 +49,7 @@ class View:
         return decision
 
 
-class RuleBook:
+class RuleIndex:
     """The rules of one engine. `views` are kept by the key the engine asks with."""
 
     def __init__(

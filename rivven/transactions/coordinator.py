@@ -18,8 +18,8 @@ from rivven.shards.journal import PartitionStore
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
 from rivven.telemetry import Metrics
 from rivven.transactions.machine import (
+    MarkersPending,
     NeedsProducerId,
-    StillEnding,
     TransactionMachine,
     TransactionRefused,
     TransactionSettings,
@@ -71,7 +71,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         """The reply of the machine of `command.transactional_id`. Raises RivvenError."""
         try:
             reply = await self._with_fresh_id(command)
-        except StillEnding:
+        except MarkersPending:
             await self._wait_ended(command.transactional_id)
             reply = await self._with_fresh_id(command)
         if isinstance(command, EndTransaction | AbortTransaction):

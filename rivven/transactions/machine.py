@@ -76,7 +76,7 @@ class TransactionRefused(RivvenError):
     """The machine's own answer, unlike a failure of its journal."""
 
 
-class StillEnding(TransactionRefused):
+class MarkersPending(TransactionRefused):
     """The markers of the previous transaction are not all written. The command may be repeated."""
 
     code = ErrorCode.CONCURRENT_TRANSACTIONS
@@ -262,7 +262,7 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
         _check_owner(asker, known)
     _check_ended(known)
     if known.state is State.ONGOING:
-        return _fenced(known, asker), StillEnding()
+        return _fenced(known, asker), MarkersPending()
     producer = known.producer if repeated else _raised(known.producer)
     if producer.epoch >= FINAL_EPOCH:
         producer = _fresh(command)
@@ -357,7 +357,7 @@ def _check_owner(producer: ProducerEpoch, known: StoredTransaction) -> None:
 
 def _check_ended(known: StoredTransaction) -> None:
     if known.ending:
-        raise StillEnding("the previous transaction is still ending")
+        raise MarkersPending("the previous transaction is still ending")
 
 
 def _unknown() -> RivvenError:

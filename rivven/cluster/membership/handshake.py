@@ -42,7 +42,7 @@ _VERDICTS = (Standing.MEMBER, Standing.OUTDATED, Standing.REPLACED, Standing.REM
 """A later one counts for more."""
 
 
-class Greeting(Struct, frozen=True):
+class HandshakeRequest(Struct, frozen=True):
     """`seen` is the highest counter that the caller knows of the greeted node, by member id."""
 
     levels: tuple[int, int]
@@ -82,7 +82,7 @@ def failure_of(standing: Standing, node_id: int) -> StartFailed:
     return StartFailed(reason, hint, ExitCode.CLUSTER)
 
 
-class Greeter:
+class Handshaker:
     """Makes and answers greetings. `join` are the addresses in the configuration."""
 
     def __init__(
@@ -102,7 +102,7 @@ class Greeter:
         self._links = links
         self._join = join
         self._approve = approve
-        self._request = Greeting(LEVELS, encrypts=encrypts, replaces=replaces, region=region)
+        self._request = HandshakeRequest(LEVELS, encrypts=encrypts, replaces=replaces, region=region)
         self.refused: Callable[[Peer, str], object] = lambda _peer, _reason: None
         """Hears of a new node that lies in another region."""
         self._moved: dict[int, str] = {}
@@ -116,7 +116,9 @@ class Greeter:
         addresses = dict.fromkeys([*self._join, *known, *self._moved.values()])
         return [at for at in addresses if at and at != self._links.address]
 
-    async def _greet(self, address: str, greeting: Greeting, seconds: float) -> tuple[Peer, Welcome] | None:
+    async def _greet(
+        self, address: str, greeting: HandshakeRequest, seconds: float
+    ) -> tuple[Peer, Welcome] | None:
         try:
             peer, answer = await self._links.greet(address, [msgpack.encode(greeting)], seconds)
             self.problems.pop(address, None)
@@ -201,7 +203,9 @@ class Greeter:
             for member, seen in roster.state.seen.items()
             if self._last_address(node_of(member)) == address
         }
-        answer = await self._greet(address, Greeting(LEVELS, roster.state.outdated, seen), ANSWER_SECONDS)
+        answer = await self._greet(
+            address, HandshakeRequest(LEVELS, roster.state.outdated, seen), ANSWER_SECONDS
+        )
         if answer is None:
             return
         peer, welcome = answer
@@ -228,7 +232,7 @@ class Greeter:
     async def answer(
         self, submit: Callable[[Any], Awaitable[Any]], peer: Peer, request: memoryview
     ) -> Buffers:
-        roster, hello, greeting = self._roster, hello_of(peer), decoded(request, Greeting)
+        roster, hello, greeting = self._roster, hello_of(peer), decoded(request, HandshakeRequest)
         if hello.member:
             standing = roster.standing(peer, outdated=greeting.outdated)
             if (seen := greeting.seen.get(roster.state.member)) and roster.is_behind(seen):

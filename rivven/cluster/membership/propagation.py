@@ -17,7 +17,7 @@ CONFIRM_SECONDS = 3.0
 """How long a live node has to confirm. One that is down is not waited for."""
 
 
-class Hearing:
+class ChangePropagation:
     """Asks the other nodes, and answers them. `quorum` asks the controller."""
 
     def __init__(

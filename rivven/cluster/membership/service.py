@@ -13,11 +13,11 @@ from msgspec import msgpack, structs
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.cluster.membership.disk_survey import DiskSurvey
-from rivven.cluster.membership.handshake import ANSWER_SECONDS, Greeter, failure_of, raise_if_final
+from rivven.cluster.membership.handshake import ANSWER_SECONDS, Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.heartbeats import HEARTBEAT_SECONDS, Heartbeats
 from rivven.cluster.membership.member_file import MemberFile
 from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
-from rivven.cluster.membership.propagation import Hearing
+from rivven.cluster.membership.propagation import ChangePropagation
 from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.supervisor import Supervisor
 from rivven.cluster.metadata.commands import InitialiseCluster
@@ -51,7 +51,7 @@ class NodeMembership:
         config: ClusterConfig,
         file: MemberFile,
         roster: NodeRoster,
-        greeter: Greeter,
+        greeter: Handshaker,
         log: MetadataLog,
         links: Links,
         clock: Clock,
@@ -79,7 +79,7 @@ class NodeMembership:
         self._alive = log.committed.image.nodes.alive
         self._heartbeats = Heartbeats(log, roster, links, clock, self._tasks)
         self._supervisor = Supervisor(config, log, self._heartbeats, greeter, links, clock, self._tasks)
-        self._hearing = Hearing(self.node_id, log, links, self.quorum)
+        self._hearing = ChangePropagation(self.node_id, log, links, self.quorum)
         log.on_commit.append(self._committed)
         links.serve(Call.QUORUM, self._describe)
         self._tasks.spawn(self._watch_standing(), "this node's standing")

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from rivven.clock import Clock
 from rivven.cluster.links import Links, Quorum, QuorumMember
-from rivven.cluster.membership.handshake import Greeter
+from rivven.cluster.membership.handshake import Handshaker
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
@@ -55,7 +55,7 @@ class Supervisor:
         config: ClusterConfig,
         log: MetadataLog,
         heartbeats: Heartbeats,
-        greeter: Greeter,
+        greeter: Handshaker,
         links: Links,
         clock: Clock,
         tasks: Tasks,

@@ -14,7 +14,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import partition_state as rows
+from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.assignment import check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
@@ -264,7 +264,8 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
         replace(node, epoch=nodes.counter + 1, alive=True, draining=draining, throttle=old.throttle)
     )
     draft.change_all(
-        node.node_id, lambda row, rules: rows.restarted(row, node.node_id, rules, clean=command.clean)
+        node.node_id,
+        lambda row, rules: partition_state.restarted(row, node.node_id, rules, clean=command.clean),
     )
     return nodes.counter + 1
 
@@ -285,7 +286,7 @@ def _fence(draft: _Draft, command: FenceNode) -> None:
     node = draft.nodes.by_id.get(command.node_id)
     if node is not None and node.alive and node.epoch == command.epoch:
         draft.put_node(replace(node, alive=False))
-        draft.change_all(node.node_id, rows.settled)
+        draft.change_all(node.node_id, partition_state.settled)
 
 
 def _drain(draft: _Draft, command: DrainNode) -> None:
@@ -300,7 +301,9 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
             draft.put_node(new)
 
     def drained(row: PartitionRow, rules: RowRules) -> PartitionRow:
-        return rows.settled(row if changing.isdisjoint(row.removing) else rows.throttled(row, rate), rules)
+        return partition_state.settled(
+            row if changing.isdisjoint(row.removing) else partition_state.throttled(row, rate), rules
+        )
 
     for node_id in sorted(changing):
         draft.change_all(node_id, drained)
@@ -314,7 +317,7 @@ def _replace(draft: _Draft, command: ReplaceNode) -> None:
     if not command.force and (names := draft.names_where(lambda row: row.synced == (node_id,))):
         raise InvalidRequest(f"node {node_id} has the only in-sync replica of {names}; force gives that up")
     draft.put_node(replace(node, member=0, fingerprint="", epoch=0))
-    draft.change_all(node_id, lambda row, rules: rows.lost(row, node_id, rules))
+    draft.change_all(node_id, lambda row, rules: partition_state.lost(row, node_id, rules))
 
 
 def _remove(draft: _Draft, command: RemoveNode) -> None:
@@ -333,10 +336,14 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
         removing = row.removing if node_id in row.removing else ()
-        second = [new for new in replicas if without(rows.predecessors(row, new, rules), (node_id,))]
+        second = [
+            new for new in replicas if without(partition_state.predecessors(row, new, rules), (node_id,))
+        ]
         if second and not (adding and removing):  # The move ends, and no machine may keep two copies.
             replicas, removing = without(replicas, second), ()
-        return rows.settled(rows.changed(row, replicas=replicas, adding=adding, removing=removing), rules)
+        return partition_state.settled(
+            partition_state.changed(row, replicas=replicas, adding=adding, removing=removing), rules
+        )
 
     draft.put_node(replace(node, alive=False))
     draft.first_events.append(NodeRemoved(node_id))
@@ -355,7 +362,9 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
 
     def leaped(row: PartitionRow, _rules: RowRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
-        return rows.changed(replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch)
+        return partition_state.changed(
+            replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch
+        )
 
     draft.change_all(None, leaped)
 
@@ -370,8 +379,8 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
         if keys := draft.image.of(RemoteKeys).by_topic.get(change.partition[0]):
             joining = [node for node in joining if keys.may_join(row, draft.nodes, node)]
         if change.successor in row.in_sync(rules.alive):
-            row = rows.changed(row, leader=change.successor)
-        return rows.altered(row, joining, change.leaving, rules)
+            row = partition_state.changed(row, leader=change.successor)
+        return partition_state.altered(row, joining, change.leaving, rules)
 
     for change in command.changes:
         draft.change(change.partition, partial(alter, change))
@@ -383,7 +392,10 @@ def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
         raise RivvenError("the node has registered again", ErrorCode.STALE_BROKER_EPOCH)
     for partition in command.partitions:
         draft.change(
-            partition, lambda row, rules: rows.failed(row, node_id, rules) if node_id in row.replicas else row
+            partition,
+            lambda row, rules: (
+                partition_state.failed(row, node_id, rules) if node_id in row.replicas else row
+            ),
         )
 
 
@@ -401,23 +413,23 @@ def _elect_preferred(row: PartitionRow, rules: RowRules) -> PartitionRow:
             "the preferred replica is not in sync, or is being drained",
             ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
         )
-    return rows.changed(row, leader=first)
+    return partition_state.changed(row, leader=first)
 
 
 def _elect_any(row: PartitionRow, rules: RowRules) -> PartitionRow:
     if row.leader != NO_LEADER:
         raise RivvenError("the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
-    elected = rows.elected_uncleanly(row, rules)
+    elected = partition_state.elected_uncleanly(row, rules)
     if elected is row:
         raise RivvenError("no replica is alive", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
-    return rows.settled(elected, rules)
+    return partition_state.settled(elected, rules)
 
 
 def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     added: Counter[int] = Counter()
     draft.nodes.check_throttle(bool(command.throttle))
     if not command.targets and command.throttle is not None:
-        draft.change_all(None, lambda row, _rules: rows.throttled(row, command.throttle))
+        draft.change_all(None, lambda row, _rules: partition_state.throttled(row, command.throttle))
 
     def reassign(target: tuple[int, ...] | None, row: PartitionRow, rules: RowRules) -> PartitionRow:
         nonlocal added
@@ -434,13 +446,13 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
         more = added + Counter(without(target, row.replicas))
         check_node_room(draft.topics, more)
         added = more
-        row, rate = rows.reassigned(row, target, rules), command.throttle
+        row, rate = partition_state.reassigned(row, target, rules), command.throttle
         if row.moving and row.automatic != command.automatic:
-            row = rows.changed(row, automatic=command.automatic)
+            row = partition_state.changed(row, automatic=command.automatic)
         if rate is None and not row.throttle:  # A move off a drained node takes the rate of the drain.
             leaving = filter(None, map(draft.nodes.by_id.get, row.removing))
             rate = min((node.throttle for node in leaving if node.throttle), default=None)
-        return rows.throttled(row, rate)
+        return partition_state.throttled(row, rate)
 
     return [draft.change(partition, partial(reassign, target)) for partition, target in command.targets]
 
@@ -456,5 +468,5 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     ElectLeaders: _elect,
     Reassign: _reassign,
     RecoverCluster: _recover,
-    SettleRows: lambda draft, _command: draft.change_all(None, rows.settled),
+    SettleRows: lambda draft, _command: draft.change_all(None, partition_state.settled),
 }

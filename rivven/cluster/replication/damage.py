@@ -12,7 +12,7 @@ from rivven.cluster.metadata.partition_state import without
 from rivven.cluster.metadata.placement import FailReplicas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.backlog import Backlog, named
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
@@ -64,14 +64,14 @@ class Damage:
         if replica.log.online:
             return False
         row, node_id = replica.row, self._membership.node_id
-        forgotten = row is not None and not replica.busy and following.failure_is_forgotten(row, node_id)
+        forgotten = row is not None and not replica.busy and follower_state.failure_is_forgotten(row, node_id)
         return forgotten or self._reported.get(replica, 0) < replica.node_epoch
 
     def _may_renew(self, replica: Replica) -> bool:
         if replica.log.online or replica.busy or replica.disputed or replica.row is None:
             return False
         reported = self._reported.get(replica) == replica.node_epoch
-        renews = following.may_renew(replica.row, self._membership.node_id, reported=reported)
+        renews = follower_state.may_renew(replica.row, self._membership.node_id, reported=reported)
         return renews and self._replicas.directory.online
 
     def _has_healed(self, replica: Replica) -> bool:

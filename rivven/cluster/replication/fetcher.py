@@ -14,7 +14,7 @@ from itertools import islice
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Links
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import follower_state
 from rivven.cluster.replication import follower_truncation as mending
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_answer, encode
 from rivven.cluster.replication.replica import Replica
@@ -119,7 +119,7 @@ class Fetcher:
         self._end_storing(replica.key)
 
     def progressed(self, replica: Replica) -> None:
-        if replica.key in self._storing and following.may_report(replica.log):
+        if replica.key in self._storing and follower_state.may_report(replica.log):
             followed = self._followed[replica.key]
             self._end_storing(replica.key)
             self._appended(followed)
@@ -134,7 +134,7 @@ class Fetcher:
         if log.log_end_offset < followed.end:
             self._pause(followed, "its disk refused the write")
             return
-        if following.may_report(log):
+        if follower_state.may_report(log):
             followed.refusals = 0
         self._report(followed)
 
@@ -150,7 +150,7 @@ class Fetcher:
         """Name the position in the next fetch, once the disk has it."""
         if not self._is_current(followed):
             self._context.review(followed.replica)
-        elif not following.may_report(followed.replica.log):
+        elif not follower_state.may_report(followed.replica.log):
             self._storing.add(followed.replica.key)
             self._stored.clear()
         else:
@@ -197,7 +197,7 @@ class Fetcher:
             followed = self._followed.get(key)
             if followed is None or followed.paused or not followed.replica.online:
                 dropped.append(key)
-            elif following.may_report(followed.replica.log):
+            elif follower_state.may_report(followed.replica.log):
                 positions.append(followed.position())
             else:
                 self._report(followed)
@@ -224,7 +224,7 @@ class Fetcher:
                 replica.busy = followed.paused = True
                 context.tasks.spawn(self._mend(followed, part), f"mend {replica}")
             else:
-                replica.commit(following.learnt_high_watermark(log, part.high_watermark))
+                replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
                 start = min(part.log_start, replica.high_watermark)
                 moves = start > _saved_start(replica)
                 if replica.remote is not None and replica.remote.era == part.era:

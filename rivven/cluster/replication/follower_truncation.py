@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.messages import Diverged, Restart
 from rivven.cluster.replication.replica import Replica
 from rivven.log.epochs import LeaderEpochs
@@ -19,13 +19,13 @@ async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, met
     log, row, committed = replica.log, replica.row, replica.high_watermark
     assert row is not None
     log.usable()
-    offset = following.cut_offset(log, diverged)
+    offset = follower_state.cut_offset(log, diverged)
     if log.log_start_offset <= offset < committed:
         # An offset of the leader's history may lie inside a batch of this one, which then goes whole.
         offset = min(offset, (await replica.read_from(offset, 1)).first_offset)
     if offset < committed:
         lost = f"the leader, node {row.leader}, lacks the committed offsets {offset} to {committed - 1}"
-        if not following.may_lose_committed(log, committed, row):
+        if not follower_state.may_lose_committed(log, committed, row):
             replica.dispute(f"{lost}, and there was no unclean election")
             return
         _log.error("%s: %d records are lost by an unclean election: %s", replica, committed - offset, lost)

@@ -24,7 +24,7 @@ KEPT_BATCH_BYTES = 64 << 10
 """Smaller batches are read back for the followers, because one read gets many of them."""
 
 
-class Keeper(Protocol):
+class ReplicaManager(Protocol):
     """What gives a replica its role (`service.Replication`)."""
 
     @property
@@ -73,7 +73,7 @@ class Replica(Partition):
         self.row = None
         self.epoch_start = 0
         self.leadership: Leadership | None = None
-        self.keeper: Keeper | None = None
+        self.keeper: ReplicaManager | None = None
         self.node_epoch = 0
         """The registration of this node in which it got its role."""
         self.busy = False

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from rivven.features.registry import management_routes as managing
-from rivven.features.registry import read_routes as reading
-from rivven.features.registry import registration_routes as registering
+from rivven.features.registry import management_routes, read_routes, registration_routes
 from rivven.features.registry.request import RegistryRequest
 from rivven.http.admin.routes import Method
 from rivven.types import Operation
@@ -33,46 +31,49 @@ class RegistryRoute(NamedTuple):
 
 
 ROUTES = (
-    RegistryRoute("GET", "", reading.nothing),
-    RegistryRoute("POST", "", reading.nothing),
-    RegistryRoute("GET", "/contexts", reading.list_contexts),
-    RegistryRoute("DELETE", "/contexts/{context}", managing.delete_context, _SETTINGS),
-    RegistryRoute("GET", "/v1/metadata/id", reading.cluster_id),
-    RegistryRoute("GET", "/v1/metadata/version", reading.server_version),
-    RegistryRoute("GET", "/schemas", reading.list_schemas),
-    RegistryRoute("GET", "/schemas/types", reading.schema_types),
-    RegistryRoute("GET", "/schemas/guids/{guid}", reading.get_by_guid),
-    RegistryRoute("GET", "/schemas/guids/{guid}/ids", reading.ids_of_guid),
-    RegistryRoute("GET", "/schemas/ids/{id}", reading.get_by_id),
-    RegistryRoute("GET", "/schemas/ids/{id}/schema", reading.get_text_by_id),
-    RegistryRoute("GET", "/schemas/ids/{id}/subjects", reading.subjects_of_id),
-    RegistryRoute("GET", "/schemas/ids/{id}/versions", reading.versions_of_id),
-    RegistryRoute("GET", "/subjects", reading.list_subjects),
-    RegistryRoute("POST", "/subjects/{subject}", registering.look_up, _DESCRIBE),
-    RegistryRoute("DELETE", "/subjects/{subject}", managing.delete, Operation.DELETE),
-    RegistryRoute("GET", "/subjects/{subject}/metadata", reading.latest_with_metadata, _DESCRIBE),
-    RegistryRoute("GET", "/subjects/{subject}/versions", reading.list_versions, _DESCRIBE),
-    RegistryRoute("POST", "/subjects/{subject}/versions", registering.register, Operation.WRITE),
-    RegistryRoute("GET", _VERSION, reading.get_version),
-    RegistryRoute("DELETE", _VERSION, managing.delete, Operation.DELETE),
-    RegistryRoute("GET", f"{_VERSION}/schema", reading.get_version_text),
-    RegistryRoute("GET", f"{_VERSION}/referencedby", reading.referenced_by, _DESCRIBE),
+    RegistryRoute("GET", "", read_routes.nothing),
+    RegistryRoute("POST", "", read_routes.nothing),
+    RegistryRoute("GET", "/contexts", read_routes.list_contexts),
+    RegistryRoute("DELETE", "/contexts/{context}", management_routes.delete_context, _SETTINGS),
+    RegistryRoute("GET", "/v1/metadata/id", read_routes.cluster_id),
+    RegistryRoute("GET", "/v1/metadata/version", read_routes.server_version),
+    RegistryRoute("GET", "/schemas", read_routes.list_schemas),
+    RegistryRoute("GET", "/schemas/types", read_routes.schema_types),
+    RegistryRoute("GET", "/schemas/guids/{guid}", read_routes.get_by_guid),
+    RegistryRoute("GET", "/schemas/guids/{guid}/ids", read_routes.ids_of_guid),
+    RegistryRoute("GET", "/schemas/ids/{id}", read_routes.get_by_id),
+    RegistryRoute("GET", "/schemas/ids/{id}/schema", read_routes.get_text_by_id),
+    RegistryRoute("GET", "/schemas/ids/{id}/subjects", read_routes.subjects_of_id),
+    RegistryRoute("GET", "/schemas/ids/{id}/versions", read_routes.versions_of_id),
+    RegistryRoute("GET", "/subjects", read_routes.list_subjects),
+    RegistryRoute("POST", "/subjects/{subject}", registration_routes.look_up, _DESCRIBE),
+    RegistryRoute("DELETE", "/subjects/{subject}", management_routes.delete, Operation.DELETE),
+    RegistryRoute("GET", "/subjects/{subject}/metadata", read_routes.latest_with_metadata, _DESCRIBE),
+    RegistryRoute("GET", "/subjects/{subject}/versions", read_routes.list_versions, _DESCRIBE),
+    RegistryRoute("POST", "/subjects/{subject}/versions", registration_routes.register, Operation.WRITE),
+    RegistryRoute("GET", _VERSION, read_routes.get_version),
+    RegistryRoute("DELETE", _VERSION, management_routes.delete, Operation.DELETE),
+    RegistryRoute("GET", f"{_VERSION}/schema", read_routes.get_version_text),
+    RegistryRoute("GET", f"{_VERSION}/referencedby", read_routes.referenced_by, _DESCRIBE),
     RegistryRoute(
-        "POST", "/compatibility/subjects/{subject}/versions", registering.check_compatibility, _DESCRIBE
+        "POST",
+        "/compatibility/subjects/{subject}/versions",
+        registration_routes.check_compatibility,
+        _DESCRIBE,
     ),
-    RegistryRoute("POST", f"/compatibility{_VERSION}", registering.check_compatibility, _DESCRIBE),
+    RegistryRoute("POST", f"/compatibility{_VERSION}", registration_routes.check_compatibility, _DESCRIBE),
     *(
         route
         for scope in ("", "/{subject}")
         for route in (
-            RegistryRoute("GET", f"/config{scope}", managing.get_config, _DESCRIBE),
-            RegistryRoute("PUT", f"/config{scope}", managing.put_config, _SETTINGS),
-            RegistryRoute("DELETE", f"/config{scope}", managing.delete_config, _SETTINGS),
-            RegistryRoute("GET", f"/mode{scope}", managing.get_mode, _DESCRIBE),
-            RegistryRoute("PUT", f"/mode{scope}", managing.put_mode, _SETTINGS),
-            RegistryRoute("DELETE", f"/mode{scope}", managing.delete_mode, _SETTINGS),
+            RegistryRoute("GET", f"/config{scope}", management_routes.get_config, _DESCRIBE),
+            RegistryRoute("PUT", f"/config{scope}", management_routes.put_config, _SETTINGS),
+            RegistryRoute("DELETE", f"/config{scope}", management_routes.delete_config, _SETTINGS),
+            RegistryRoute("GET", f"/mode{scope}", management_routes.get_mode, _DESCRIBE),
+            RegistryRoute("PUT", f"/mode{scope}", management_routes.put_mode, _SETTINGS),
+            RegistryRoute("DELETE", f"/mode{scope}", management_routes.delete_mode, _SETTINGS),
         )
     ),
-    RegistryRoute("GET", "/associations/resources/{resource}", reading.no_associations),
-    RegistryRoute("GET", "/associations/resources/{space}/{resource}", reading.no_associations),
+    RegistryRoute("GET", "/associations/resources/{resource}", read_routes.no_associations),
+    RegistryRoute("GET", "/associations/resources/{space}/{resource}", read_routes.no_associations),
 )

@@ -40,7 +40,7 @@ POLL_SECONDS = 0.05
 RETRY_SECONDS_MAX = 5.0
 
 
-class RealmEndings:
+class RealmDeleter:
     """Belongs to the event loop. `began` is called once for each tenant that this node sees ending."""
 
     def __init__(self, s: Services, began: Callable[[], None]) -> None:

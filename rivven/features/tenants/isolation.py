@@ -24,7 +24,7 @@ _ALTER_CLUSTER = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
 _REACH_USERS = Action(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD)
 
 
-class Wall:
+class TenantIsolation:
     """Implements `chain.Barrier` for the realm of this name. A tenant itself owns no names.
 
     An `internal` topic needs Alter on the cluster in `keeper`, which is the root's chain or the tenant's. In
@@ -90,7 +90,7 @@ class Wall:
         return FOREIGN if alias is None else Action(operation, kind, alias)
 
 
-class WallObserver:
+class IsolationObserver:
     """Keeps a foreign name out of the audit trail, and the wall's denials from a shadow policy in `inner`.
 
     `translation` gives that of a namespace, whose trail calls an imported topic by its alias.

@@ -36,7 +36,7 @@ from rivven.cluster.metadata.topics import (
 from rivven.cluster.metadata.users import DynamicUsers, UserSettingsFamily
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.core.tasks import Tasks
-from rivven.features.tenants.isolation import Wall, WallObserver
+from rivven.features.tenants.isolation import IsolationObserver, TenantIsolation
 from rivven.features.tenants.jwt_runtime import start_tenant_jwts
 from rivven.features.tenants.logins import RealmCredentials, RealmLogins, realm_problem
 from rivven.features.tenants.namespace_acls import NamespaceAcls
@@ -61,7 +61,7 @@ _OF_THE_ROOTS_RIGHTS = frozenset(codec.event for codec in (*Acls.codecs, *UserSe
 
 def _set_active(realm: Realm, active: bool) -> None:
     """The wall stops repeated and waiting requests at once, before their sessions have been told to end."""
-    realm.active, realm.parts[Wall].closed = active, not active
+    realm.active, realm.parts[TenantIsolation].closed = active, not active
 
 
 class _Remembered:
@@ -89,14 +89,14 @@ class RealmBuilder:
         self._live = s.realms
         self._credentials = RealmCredentials(s.metadata, s.authentication, s.realms)
         self._closed_gate = Gate(s.chain, s.trail, lambda: s.metadata.image)
-        self._observer = WallObserver(s.trail, s.trail)
+        self._observer = IsolationObserver(s.trail, s.trail)
         self._tokens: dict[str, ApiTokens] = {}
         self._nodes_version = s.metadata.image.nodes.version
 
     def begin(self) -> None:
         s = self._s
-        s.chain.wall = Wall("", ROOT_TRANSLATION, s.chain, internal=self._is_internal)
-        s.chain.observer = WallObserver(s.chain.observer, s.trail)
+        s.chain.wall = TenantIsolation("", ROOT_TRANSLATION, s.chain, internal=self._is_internal)
+        s.chain.observer = IsolationObserver(s.chain.observer, s.trail)
         s.sessions.realm_validators = [self._session_problem]
         s.on_stop(Stage.WORK, self._stop)
         start_tenant_jwts(s)
@@ -212,7 +212,7 @@ class RealmBuilder:
         for chain in realm.chain, walled:
             chain.remembering = partial(remembered.add, chain)
         walled.veto = "" if policies is None else "cedar"
-        realm.parts[Wall] = walled.wall = Wall(
+        realm.parts[TenantIsolation] = walled.wall = TenantIsolation(
             realm.name,
             Translation(realm.prefix),
             tenant.chain,
@@ -220,7 +220,7 @@ class RealmBuilder:
             internal=AUDIT_TOPIC.__eq__,
         )
         if realm is not tenant:
-            walled.observer = WallObserver(s.trail, s.trail, lambda: realm.translation)
+            walled.observer = IsolationObserver(s.trail, s.trail, lambda: realm.translation)
         realm.gate = Gate(walled, s.trail, lambda: s.metadata.image)
         realm.closed_gate = self._closed_gate
 

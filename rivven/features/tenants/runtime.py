@@ -8,20 +8,20 @@ from rivven.app.services import Services
 from rivven.errors import InvalidRequest
 from rivven.features.tenants.audit.reader import TenantTrailReader
 from rivven.features.tenants.audit.writer import TenantTrails
-from rivven.features.tenants.deletion import RealmEndings
+from rivven.features.tenants.deletion import RealmDeleter
 
 if TYPE_CHECKING:
     from rivven.features.tenants.encryption_keys import TenantKeys
 
 
-class TenantCare:
+class TenantRuntime:
     """Implements `http.admin.services.TenantServices`."""
 
     def __init__(self, s: Services) -> None:
         self._encrypts = s.config.storage.encryption.enabled
         trails = TenantTrails(s)
         self.trails = TenantTrailReader(s.metadata, trails.topics)
-        self._endings = RealmEndings(s, trails.forget_ended)
+        self._endings = RealmDeleter(s, trails.forget_ended)
         self._keys: TenantKeys | None = None
         if s.storage.encryption is not None:
             from rivven.features.tenants.encryption_keys import TenantKeys

@@ -43,7 +43,7 @@ class RemoteKeyRequest(Struct, frozen=True, array_like=True):
     back_up: bool = False
 
 
-class RemoteKeyKeeper:
+class RemoteKeyManager:
     """Belongs to the event loop."""
 
     def __init__(

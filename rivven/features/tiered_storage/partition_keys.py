@@ -18,7 +18,7 @@ from rivven.remote.bucket import Altered
 from rivven.remote.sealing import checked, signed, signer_of
 
 if TYPE_CHECKING:
-    from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+    from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 
 PATIENCE = (0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)
 """The pauses in which the replicas usually get a new key. After them the caller has to try again."""
@@ -28,7 +28,7 @@ class PartitionKeys:
     """One for each leadership or reader. It belongs to the event loop, but any thread may call `sealer`."""
 
     def __init__(
-        self, metadata: MetadataService, keeper: RemoteKeyKeeper | None, topic_id: UUID, partition: int
+        self, metadata: MetadataService, keeper: RemoteKeyManager | None, topic_id: UUID, partition: int
     ) -> None:
         self._metadata = metadata
         self._known_keeper = keeper
@@ -43,7 +43,7 @@ class PartitionKeys:
         self._pauses = iter(PATIENCE)
 
     @property
-    def _keeper(self) -> RemoteKeyKeeper:
+    def _keeper(self) -> RemoteKeyManager:
         if self._known_keeper is None:
             raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
         return self._known_keeper

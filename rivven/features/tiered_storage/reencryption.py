@@ -20,7 +20,7 @@ from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyStat
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.errors import RivvenError, StorageFailed
-from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.log.encryption.reencryption import ReencryptionProgress
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, open_frame, parse_frame, seal_batch
@@ -44,7 +44,7 @@ class Resealer:
     def __init__(
         self,
         metadata: MetadataService,
-        keeper: RemoteKeyKeeper,
+        keeper: RemoteKeyManager,
         partitions_of: Callable[[str], Iterable[Partition]],
         archive_of: Callable[[Partition], Archive],
         bytes_per_second: int,
@@ -138,7 +138,7 @@ class Resealer:
             await asyncio.sleep(size / self._rate)
 
 
-async def reseal(remote: RemoteLog, keeper: RemoteKeyKeeper, number: int) -> AsyncIterator[int]:
+async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> AsyncIterator[int]:
     """Replace each piece that is plain or of an earlier round, and yield its size. Raises RivvenError."""
     keys = remote.keys
     assert isinstance(keys, PartitionKeys)

@@ -77,14 +77,14 @@ def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
     tiering.keys_of = lambda partition: PartitionKeys(s.metadata, keeper, partition.topic_id, partition.index)
     if (encryption := s.storage.encryption) is None:
         return
-    from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+    from rivven.features.tiered_storage.key_manager import RemoteKeyManager
     from rivven.features.tiered_storage.reencryption import Resealer
 
     def archive_of(partition: Partition) -> Archive:
         era = s.metadata.image.of(RemoteFolders).era(partition.topic_id)
         return Archive(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
 
-    keeper = RemoteKeyKeeper(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
+    keeper = RemoteKeyManager(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
     rate = s.config.storage.encryption.reencrypt_bytes_per_second
     resealer = Resealer(s.metadata, keeper, s.replicas.partitions_of, archive_of, rate)
     encryption.copies.resealed = resealer.progress

@@ -19,7 +19,7 @@ from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Sub
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome
 from rivven.rights.cedar.expressions import Json, without_resource
-from rivven.rights.cedar.validated_policies import Policy, PolicyBook
+from rivven.rights.cedar.validated_policies import Policy, ValidatedPolicies
 from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, RESOURCES, USER, is_valid
 from rivven.rights.roles import Memberships
 from rivven.text import is_address
@@ -47,7 +47,7 @@ _NO_WORD = Decision.no_opinion("policies have no word for it", engine=ENGINE)
 class CompiledPolicies:
     """Compiled policies. Compiling takes 0.1 ms per policy, so keep it off a serving event loop."""
 
-    def __init__(self, book: PolicyBook) -> None:
+    def __init__(self, book: ValidatedPolicies) -> None:
         actions = binding.action_entities(book.schema)
         self.book = book
         self.timed = bool(book.context & OF_TIME)

@@ -13,7 +13,12 @@ from rivven.core.unfinished import Unfinished, check_finished
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.nesting import NestedTooDeep, check_schema
 from rivven.rights.cedar.statements import line_of
-from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyBook, PolicyProblem, parse_book
+from rivven.rights.cedar.validated_policies import (
+    PoliciesRefused,
+    PolicyProblem,
+    ValidatedPolicies,
+    parse_book,
+)
 from rivven.rights.cedar.vocabulary import schema_text
 
 SUFFIX = ".cedar"
@@ -49,7 +54,7 @@ def load_schema(path: Path | None = None) -> Any:
         raise PoliciesRefused([PolicyProblem(source, 0, str(error))]) from None
 
 
-def load_policies(directory: Path, schema: Any) -> PolicyBook:
+def load_policies(directory: Path, schema: Any) -> ValidatedPolicies:
     """Read, parse and validate a directory.
 
     Raises PoliciesRefused with every problem. A directory without any file is refused: a mount that has gone

@@ -1,6 +1,6 @@
 """Parses and strictly validates a set of policies, and records the ``@id`` and the line of each.
 
-Pure: texts in, a `PolicyBook` out. It must not read files: see `policies`.
+Pure: texts in, a `ValidatedPolicies` out. It must not read files: see `policies`.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Policy:
         return unconditional(self.json)
 
 
-class PolicyBook:
+class ValidatedPolicies:
     """Policies that belong together, by id, and the schema they were validated against."""
 
     def __init__(self, policies: Iterable[Policy], schema: Any) -> None:
@@ -117,7 +117,7 @@ class PolicyBook:
         return frozenset(CONTEXT) if "*" in found else found
 
 
-def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> PolicyBook:
+def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedPolicies:
     """The policies of files (text by file name) validated against a schema handle.
 
     `source` names all of them together. Raises PoliciesRefused with every problem.
@@ -135,7 +135,7 @@ def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> PolicyBook
     problems = problems or _validate(policies, source, schema)
     if problems:
         raise PoliciesRefused(problems)
-    return PolicyBook(policies.values(), schema)
+    return ValidatedPolicies(policies.values(), schema)
 
 
 def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Policy]:

@@ -229,7 +229,7 @@ def test_a_withdrawn_key_stops_only_its_tenant(tmp_path):
 
 
 STEPS = {
-    "begun": "rivven.features.tenants.deletion:RealmEndings._advance",
+    "begun": "rivven.features.tenants.deletion:RealmDeleter._advance",
     "topics deleted": "rivven.transactions.coordinator:TransactionCoordinator.clear",
     "transactions cleared": "rivven.groups.service:GroupCoordinator.clear",
     "groups cleared": "rivven.keys.topic_shredding:TopicShredding.shred_tenant",

@@ -5,8 +5,7 @@ from collections import Counter
 
 import pytest
 
-from rivven.cluster.metadata import auto_balance, balance
-from rivven.cluster.metadata import partition_state as rows
+from rivven.cluster.metadata import auto_balance, balance, partition_state
 from rivven.cluster.metadata.auto_balance import AutoBalance
 from rivven.cluster.metadata.disks import DiskRoom
 from tests.seeds import seeds
@@ -41,7 +40,7 @@ def forgetting_moves(self, *arguments):
 
 
 def ending_at_once(row, _rules):
-    return rows.changed(row, replicas=row.target, adding=(), removing=())
+    return partition_state.changed(row, replicas=row.target, adding=(), removing=())
 
 
 def restless(self, movable):
@@ -68,7 +67,7 @@ WITHOUT_A_RULE = {
     "is filled": (DiskRoom, "count", forgetting_moves),
     "a rack": (balance, "_in_rack", lambda *_: 0),
     "on one machine": (balance._Planner, "_others", lambda *given: ([], _others(*given)[1])),
-    "before its replacement|min.insync": (rows, "_ended_if_complete", ending_at_once),
+    "before its replacement|min.insync": (partition_state, "_ended_if_complete", ending_at_once),
     "stays on a dead node": (balance._Planner, "_repair", nothing),
     "stays paused|too many": (auto_balance, "is_stalled", nothing),
     "disk stays full": (balance._Planner, "_relieve", lambda *_: False),

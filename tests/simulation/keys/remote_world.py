@@ -21,7 +21,7 @@ from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.features.tiered_storage.key_manager import RemoteKeyKeeper
+from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.reencryption import reseal
 from rivven.keys.store_copy import StoreCopies
@@ -115,7 +115,7 @@ class Life:
         self.image = self.machine.image
         self.catch_up(len(world.log))
         self.keys = disk.keys(self.tasks)
-        self.keeper = RemoteKeyKeeper(self, self.keys, StoreCopies(), self, world.random.randbytes)
+        self.keeper = RemoteKeyManager(self, self.keys, StoreCopies(), self, world.random.randbytes)
 
     def catch_up(self, index):
         for events in self.world.log[self.index : index]:

@@ -8,8 +8,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import remote_keys
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
-from rivven.features.tiered_storage import key_manager as remote_keeper
-from rivven.features.tiered_storage import partition_keys
+from rivven.features.tiered_storage import key_manager, partition_keys
 from tests.seeds import seeds
 from tests.simulation.keys.remote_world import World
 
@@ -59,7 +58,7 @@ WITHOUT_A_RULE = {
         "only copy",
     ),
     "dropping": ((RemoteKeyState, "is_everywhere", lambda *_: False), "no use for"),
-    "storing first": ((remote_keeper.RemoteKeyKeeper, "_fetch", reported_first), "lacks a key|only copy"),
+    "storing first": ((key_manager.RemoteKeyManager, "_fetch", reported_first), "lacks a key|only copy"),
     "all partitions": ((remote_keys, "_resealed", retired_at_once), "lacks a key"),
 }
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec import msgpack
 
 from rivven.rights.meters import SUMS, Meters
-from rivven.rights.quota_allocator import UsageBook, UsageGrant, UsageReport
+from rivven.rights.quota_allocator import QuotaAllocator, UsageGrant, UsageReport
 from tests.seeds import seeds
 
 SEEDS = seeds(10)
@@ -40,7 +40,7 @@ class Sharing:
         self.meters[node] = meters.open("acme/prod", NAMESPACE, {}, tenant)
 
     def elect(self):
-        self.book = UsageBook(f"book-{next(self.books)}", SUMS, self.now)
+        self.book = QuotaAllocator(f"book-{next(self.books)}", SUMS, self.now)
 
     def later(self, seconds, step, node):
         heapq.heappush(self.due, (self.now + seconds, next(self.order), step, node))

@@ -28,7 +28,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.topics import Placed, TopicCreated
-from rivven.cluster.replication import follower_state as following
+from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Diverged, Position, Restart
 from rivven.errors import RivvenError
@@ -236,7 +236,7 @@ class World:
                 if self.keeps_clients(broker):
                     log.extend([(row.leader_epoch, self.now)])
                 broker.leadership.check(self.now, log.log_end_offset, 2)
-        elif row.leader != NO_LEADER and following.may_report(log):
+        elif row.leader != NO_LEADER and follower_state.may_report(log):
             self.fetch(broker, self.brokers[row.leader])
 
     def keeps_clients(self, leader):
@@ -255,8 +255,8 @@ class World:
         return serves
 
     def mend(self, broker, row):
-        reported = broker.reported == broker.epoch and not following.failure_is_forgotten(row, broker.id)
-        if following.may_renew(row, broker.id, reported=reported):
+        reported = broker.reported == broker.epoch and not follower_state.failure_is_forgotten(row, broker.id)
+        if follower_state.may_renew(row, broker.id, reported=reported):
             self.renew(broker)
         elif not reported and not broker.deaf:
             command = p.FailReplicas(broker.id, broker.epoch, (PARTITION,))
@@ -316,7 +316,9 @@ class World:
             self.seen["restarts"] += 1
             self.renew(broker, records[: answer.offset], answer.tombstones_end)
         else:
-            log.high_watermark = max(log.high_watermark, following.learnt_high_watermark(log, high_watermark))
+            log.high_watermark = max(
+                log.high_watermark, follower_state.learnt_high_watermark(log, high_watermark)
+            )
             assert log.records[: log.high_watermark] == records[: log.high_watermark], "4: replicas differ"
             if log.log_start_offset < start <= log.high_watermark:
                 self.trim(log, start)
@@ -328,10 +330,12 @@ class World:
 
     def cut(self, broker, diverged, theirs):
         log = broker.log
-        offset = following.cut_offset(log, diverged)
+        offset = follower_state.cut_offset(log, diverged)
         self.seen["cuts"] += 1
         if offset < log.high_watermark:
-            assert following.may_lose_committed(log, log.high_watermark, broker.row), "5: a cut is refused"
+            assert follower_state.may_lose_committed(log, log.high_watermark, broker.row), (
+                "5: a cut is refused"
+            )
             assert log.records[offset : offset + 1] != theirs[offset : offset + 1], "9: counted and not lost"
             self.seen["lost records"] += log.high_watermark - offset
             if offset < log.log_start_offset or log.compacted:

@@ -12,8 +12,7 @@ import pytest
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
-from rivven.cluster.replication import follower_reads as feeding
-from rivven.cluster.replication import leader, messages
+from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
@@ -89,7 +88,7 @@ async def test_large_batches_reach_the_followers_without_a_read_while_there_is_r
     large, reads = await large_batches_wait_for_a_thread(world), calls_of(world, LogReader, "read")
     await world.produce(large)
     assert reads == []
-    world.monkeypatch.setattr(feeding, "SHARED_BYTES_MAX", 1)
+    world.monkeypatch.setattr(follower_reads, "SHARED_BYTES_MAX", 1)
     for pair in (large, B, large, large):
         world.append(world.copy(1), pair)
     await all_copies_hold(world, A, large, large, B, large, large)

@@ -8,10 +8,8 @@ from collections import Counter
 
 import pytest
 
-from rivven.cluster.metadata import partition_state as rows
-from rivven.cluster.metadata import placement
-from rivven.cluster.replication import follower_state as following
-from rivven.cluster.replication import leader_state as leading
+from rivven.cluster.metadata import partition_state, placement
+from rivven.cluster.replication import follower_state, leader_state
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.log.compaction.swap import raised_mark
 from tests.seeds import seeds
@@ -43,23 +41,27 @@ def test_no_check_fails(first):
 # The function, a piece of its source, and what takes its place.
 RULES = {
     "a follower reports what is synced": (
-        following.may_report,
+        follower_state.may_report,
         "log.acknowledgeable_end",
         "log.log_end_offset",
     ),
-    "a follower commits what it has": (following.learnt_high_watermark, "min(", "max("),
-    "a follower cuts by epoch": (following.cut_offset, "diverged.end", "log.high_watermark"),
+    "a follower commits what it has": (follower_state.learnt_high_watermark, "min(", "max("),
+    "a follower cuts by epoch": (follower_state.cut_offset, "diverged.end", "log.high_watermark"),
     "an unclean election excuses a cut": (
-        rows.elected_uncleanly,
+        partition_state.elected_uncleanly,
         "row.leader_epoch + 1",
         "row.unclean_epoch",
     ),
-    "damage is reported before a renewal": (following.may_renew, "reported and ", ""),
-    "logs are compared by epoch": (leading.divergence, "epoch == position.last_epoch and ", ""),
-    "dropped tombstones restart a follower": (leading.misses_tombstones, "own != theirs", "False"),
-    "a follower restarts only once": (leading.misses_tombstones, "own != theirs", "True"),
+    "damage is reported before a renewal": (follower_state.may_renew, "reported and ", ""),
+    "logs are compared by epoch": (leader_state.divergence, "epoch == position.last_epoch and ", ""),
+    "dropped tombstones restart a follower": (leader_state.misses_tombstones, "own != theirs", "False"),
+    "a follower restarts only once": (leader_state.misses_tombstones, "own != theirs", "True"),
     "every drop raises the mark": (raised_mark, "mark + 1", "mark"),
-    "a forgotten failure is reported again": (following.failure_is_forgotten, "not in row.failed", "< 0"),
+    "a forgotten failure is reported again": (
+        follower_state.failure_is_forgotten,
+        "not in row.failed",
+        "< 0",
+    ),
     "the leader's own disk counts": (
         Leadership.committed_end,
         "log.acknowledgeable_end",
@@ -74,15 +76,19 @@ RULES = {
     "a leader that is cut off lets go": (Leadership.serves, "not cut_off", "True"),
     "a leader that hears the voters stays": (Leadership.serves, "not cut_off", "False"),
     "a leader that reaches its copies stays": (Leadership.serves, "node in reached", "False"),
-    "the set keeps its minimum": (rows._shrunk, "row.floor(rules.min_insync)", "1"),
+    "the set keeps its minimum": (partition_state._shrunk, "row.floor(rules.min_insync)", "1"),
     "who joins has not started again": (placement._alter_synced, "(node, epoch) in lives", "True"),
     "a request names its row": (placement._alter_synced, "change.partition_epoch", "row.partition_epoch"),
-    "a start begins a leader epoch": (rows.restarted, " - {node}", ""),
-    "a crash costs a relaxed copy its place": (rows.restarted, "not clean", "False"),
-    "a failure begins a leader epoch": (rows.failed, ", leader=row.leader", ""),
-    "a lost disk leaves the set": (rows.lost, "(node,)", "()"),
-    "a cancelled move begins a leader epoch": (rows.reassigned, ", **epoch", ""),
-    "a move waits for enough copies": (rows._ended_if_complete, "max(rules.min_insync, before)", "1"),
+    "a start begins a leader epoch": (partition_state.restarted, " - {node}", ""),
+    "a crash costs a relaxed copy its place": (partition_state.restarted, "not clean", "False"),
+    "a failure begins a leader epoch": (partition_state.failed, ", leader=row.leader", ""),
+    "a lost disk leaves the set": (partition_state.lost, "(node,)", "()"),
+    "a cancelled move begins a leader epoch": (partition_state.reassigned, ", **epoch", ""),
+    "a move waits for enough copies": (
+        partition_state._ended_if_complete,
+        "max(rules.min_insync, before)",
+        "1",
+    ),
 }
 
 

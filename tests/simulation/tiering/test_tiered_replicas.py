@@ -11,7 +11,7 @@ from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.replication.messages import Part, Position, Restart, Skipped, encode
 from rivven.cluster.retention import run_retention
-from rivven.cluster.tiering import replica_bootstrap as skipping
+from rivven.cluster.tiering import replica_bootstrap
 from rivven.cluster.tiering.part import RemotePart
 from rivven.errors import StorageFailed
 from rivven.log import remote_start
@@ -243,7 +243,7 @@ RULES = [
     (a_new_replica_skips_the_remote_part_with_its_producers_and_epochs, RemotePart, "boundary", NOTHING),
     (
         a_new_replica_skips_the_remote_part_with_its_producers_and_epochs,
-        skipping,
+        replica_bootstrap,
         "producers_at",
         _no_producers,
     ),

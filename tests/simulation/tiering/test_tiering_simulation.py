@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.tiering import replica_bootstrap as skipping
+from rivven.cluster.tiering import replica_bootstrap
 from rivven.cluster.tiering.part import RemotePart
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers
@@ -123,7 +123,7 @@ WITHOUT_A_RULE = {
     "footers name aborts": (cutting, "overlapping", lambda *_: [], "committed records differ"),
     "an unclean leader reads the head first": (RemotePart, "must_check", lambda *_: False, "diverged"),
     "a log must continue the bucket's": (RemoteLog, "fits", lambda _: True, "the log lacks|differ"),
-    "a new replica gets the producers": (skipping, "producers_at", _no_producers, "stored twice"),
+    "a new replica gets the producers": (replica_bootstrap, "producers_at", _no_producers, "stored twice"),
     "retention counts each byte once": (remote_log, "bytes_from", _counted_twice, "too early"),
     "DeleteRecords saves its start": (RemoteLog, "advance_start", _nothing, "no tier|are back"),
     "objects outlive their entries": (

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from rivven.cluster.links import Quorum, QuorumMember, Unreachable
-from rivven.cluster.membership import propagation as hearing
+from rivven.cluster.membership import propagation
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 
@@ -31,7 +31,9 @@ async def unheard(answers, stored, *, down=()):
         )
 
     log = SimpleNamespace(applied_index=INDEX, committed=world)
-    return await hearing.Hearing(1, log, SimpleNamespace(serve=lambda *_: None, call=call), quorum).unheard()
+    return await propagation.ChangePropagation(
+        1, log, SimpleNamespace(serve=lambda *_: None, call=call), quorum
+    ).unheard()
 
 
 async def test_a_node_has_heard_if_it_or_the_leader_says_so(monkeypatch):
@@ -39,5 +41,5 @@ async def test_a_node_has_heard_if_it_or_the_leader_says_so(monkeypatch):
     assert await unheard({2: "yes"}, {}, down=[3]) == [3]
     assert await unheard({2: "unreachable", 3: "unreachable"}, {2: INDEX, 3: INDEX - 1}) == [3]
     assert await unheard({2: "earlier version", 3: "yes"}, {2: INDEX}) == []
-    monkeypatch.setattr(hearing, "CONFIRM_SECONDS", 0.01)
+    monkeypatch.setattr(propagation, "CONFIRM_SECONDS", 0.01)
     assert await unheard({2: "earlier version", 3: "late"}, {2: INDEX - 1}) == [2, 3]

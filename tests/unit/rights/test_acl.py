@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from rivven.rights import rule_index as rule_book
+from rivven.rights import rule_index
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import (
     NAME_CHARACTERS_KEPT,
@@ -105,7 +105,7 @@ def test_answers_do_not_leak_between_subjects() -> None:
 
 
 def test_remembered_answers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rule_book, "ANSWERS_MAX", 100)
+    monkeypatch.setattr(rule_index, "ANSWERS_MAX", 100)
     authorizer = AclAuthorizer(lambda: (1, (rule("t1"),)))
     for i in range(250):
         authorizer.authorize(subject(), [Action(READ, TOPIC, f"t{i}")])

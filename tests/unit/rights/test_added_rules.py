@@ -5,14 +5,14 @@ from __future__ import annotations
 import random
 
 from rivven.rights.authorizer import Action, Decision
-from rivven.rights.rule_index import RuleBook
+from rivven.rights.rule_index import RuleIndex
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 
 NAMES = [letter * length for letter in "abc" for length in range(1, 6)]
 TOPIC, READ = ResourceType.TOPIC, Operation.READ
 
 
-def decisions(book: RuleBook) -> list[Decision]:
+def decisions(book: RuleIndex) -> list[Decision]:
     book.refresh()
     view = book.views.get("ann") or book.view("ann", ("User:ann",), "::1")
     return [book.decide_any(view, READ, TOPIC), *(view.decide(Action(READ, TOPIC, name)) for name in NAMES)]
@@ -25,8 +25,8 @@ def test_additions_keep_the_index_and_every_change_is_obeyed() -> None:
         for n in range(10)
     ]
 
-    def new_book() -> RuleBook:
-        return RuleBook(
+    def new_book() -> RuleIndex:
+        return RuleIndex(
             "acl",
             lambda: (0, tuple(rules)),
             lambda rule: (str(rule), ""),

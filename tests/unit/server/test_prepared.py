@@ -29,7 +29,7 @@ from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode as E
 from rivven.errors import InvalidRecord
-from rivven.features.tenants.isolation import Wall
+from rivven.features.tenants.isolation import TenantIsolation
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -437,7 +437,7 @@ async def in_namespace(node, realm=""):
     image.topics[name] = View(name, 1, RELAXED, topic_id=UUID(int=8))
     await node.plane.run(node.plane.replicas.ensure(image.topics[name]))
     chain = AuthorizerChain({"engine": node.engine})
-    chain.wall = Wall(realm, translation, chain)
+    chain.wall = TenantIsolation(realm, translation, chain)
     node.dispatch._realms = SimpleNamespace(exist=True)
     node.dispatch._placed = lambda _realms, row, *_: (row, Gate(chain), translation)
     return node.plane.replicas.leader(name, 0)
@@ -484,7 +484,7 @@ async def test_a_repeated_produce_under_quotas_of_tenants_makes_few_calls_more(n
     plain = await calls_of_a_repeated_produce(root)
     assert await calls_of_a_repeated_produce(beside) == plain
     more = await calls_of_a_repeated_produce(inside) - plain
-    of_the_wall = {name for name in more if name.startswith(("Wall.", "Unobserved."))}
+    of_the_wall = {name for name in more if name.startswith(("TenantIsolation.", "Unobserved."))}
     assert more.keys() - of_the_wall == {"MeteredProduce.charge"} and more.total() <= 5, more
     assert (meter.requests, meter.records.total) == (4, 4)
 

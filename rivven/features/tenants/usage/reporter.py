@@ -28,7 +28,7 @@ from rivven.features.tenants.usage.cpu_shares import loop_parts
 from rivven.features.tenants.usage.totals import ConnectionCounts, KeyCounts, StoredBytes
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.meters import BUSY_LOOP, LOOP_BURST_S, REPORT_S, SUMS, Meter, Meters, SharedRate
-from rivven.rights.quota_allocator import ByRealm, UsageBook, UsageGrant, UsageReport
+from rivven.rights.quota_allocator import ByRealm, QuotaAllocator, UsageGrant, UsageReport
 from rivven.rights.quotas import Quotas, RequestRates
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.tenant_metrics import TenantMetrics
@@ -57,7 +57,7 @@ class NodeUsage:
         self.meters = Meters(s.clock.monotonic, s.metrics.throttled, self._refused)
         self._limits: dict[Meter, RealmLimits] = {}
         self._layout = -1
-        self._book: UsageBook | None = None
+        self._book: QuotaAllocator | None = None
         self._task: asyncio.Task[None] | None = None
         self._logged: dict[str, float] = {}
         self._loop_at = s.clock.monotonic(), time.thread_time(), 0.0
@@ -211,7 +211,7 @@ class NodeUsage:
             raise RivvenError("the cluster has no controller just now", ErrorCode.NOT_CONTROLLER)
         now, alive = self.meters.now(), self._s.metadata.image.nodes.alive or {self._node}
         if self._book is None:
-            self._book = UsageBook(os.urandom(8).hex(), SUMS, now)
+            self._book = QuotaAllocator(os.urandom(8).hex(), SUMS, now)
         if question.report is not None:
             return self._book.take(node, question.report, alive, now)
         if not self._book.is_complete(alive, now):

@@ -8,7 +8,7 @@ from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
-from rivven.cluster.metadata.tenants import deletions as endings
+from rivven.cluster.metadata.tenants import deletions
 from rivven.cluster.metadata.tenants.deletions import (
     BeginEnding,
     DeleteSomeTopics,
@@ -48,8 +48,8 @@ def clearing(number):
 
 
 def test_every_step_may_be_repeated_after_a_restart(machine, monkeypatch):
-    monkeypatch.setattr(endings, "DELETIONS_AT_ONCE", 2)
-    monkeypatch.setattr(endings, "TOPICS_LISTED_MAX", 2)
+    monkeypatch.setattr(deletions, "DELETIONS_AT_ONCE", 2)
+    monkeypatch.setattr(deletions, "TOPICS_LISTED_MAX", 2)
     order = run(machine, ERASE).order
     assert (len(order.topics), order.topic_count, order.key_names) == (2, 3, ("of-acme",))
     for command in clearing(ACME):

@@ -23,9 +23,7 @@ from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs
 from rivven.cluster.metadata.nodes import ClusterChanged, EnrolNode, Node, NodeChanged, UpgradeCluster
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, Roles
-from rivven.cluster.metadata.tenants import counts as realm_counts
-from rivven.cluster.metadata.tenants import realms
-from rivven.cluster.metadata.tenants import topics as realm_topics
+from rivven.cluster.metadata.tenants import counts, realms, topics
 from rivven.cluster.metadata.tenants.realms import (
     ChangeNamespace,
     ChangeRules,
@@ -274,8 +272,8 @@ def test_tenants_and_older_nodes_exclude_each_other(machine):
 
 
 def test_a_tenant_without_quotas_leaves_room_for_others(machine, monkeypatch):
-    monkeypatch.setattr(realm_topics, "PARTITIONS_TOTAL_MAX", 100)
-    monkeypatch.setattr(realm_topics, "GROUPS_MAX", 20)
+    monkeypatch.setattr(topics, "PARTITIONS_TOTAL_MAX", 100)
+    monkeypatch.setattr(topics, "GROUPS_MAX", 20)
     _, prod, test = acme(machine)
     run(machine, CreateTenant(Tenant("zeta")))
     other = machine.image.realms.namespace("zeta/default")
@@ -299,7 +297,7 @@ def test_changes_in_several_realms_have_to_fit_together(machine):
 
 
 def test_further_namespaces_give_a_tenant_no_further_memory(machine, monkeypatch):
-    monkeypatch.setitem(realm_counts.BOUNDS, "members of roles", 3)
+    monkeypatch.setitem(counts.BOUNDS, "members of roles", 3)
     _, prod, test = acme(machine)
     grant = GrantRole("consumer", ("user:a", "user:b"))
     run(machine, inside(prod, grant))

@@ -11,7 +11,7 @@ from rivven.cluster.metadata import forwarding
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.nodes import Node, NodeChanged
-from rivven.cluster.metadata.registry import index as subject_index
+from rivven.cluster.metadata.registry import index
 from rivven.cluster.metadata.registry.records import (
     ConfigureSubject,
     DeleteVersions,
@@ -53,7 +53,7 @@ def test_a_schema_that_was_compared_with_an_older_state_is_refused(machine):
 
 
 def test_any_history_survives_forwarding_and_snapshots_and_gives_no_id_twice(machine, monkeypatch):
-    monkeypatch.setattr(subject_index, "RETIRED_IDS_MAX", 5)
+    monkeypatch.setattr(index, "RETIRED_IDS_MAX", 5)
     subjects, choose, meanings, gone = machine.image.of(Subjects), random.Random(1).choice, {}, set()
     for _ in range(400):
         subject = choose(["a", "b", ":.c:a"])

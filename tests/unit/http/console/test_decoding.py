@@ -1,6 +1,6 @@
 """The job that searches and shows messages by their schemas, at its bounds."""
 
-from rivven.features.registry import record_codec as decoding
+from rivven.features.registry import record_codec
 from rivven.records.batch import Record, build_batch
 from rivven.records.search import SearchResult, Wanted
 
@@ -10,7 +10,7 @@ SCHEMAS = {1: (("AVRO", '"long"', ()), {"id": 1})}
 def search(values, schemas, text=b""):
     batch = bytes(build_batch([Record(offset, 0, None, value) for offset, value in enumerate(values)]))
     wanted = Wanted(0, len(values), False, 1000, None, text, False)
-    found, lacking, undecoded = decoding.search_decoded(batch, 0, [], tuple(wanted), schemas)
+    found, lacking, undecoded = record_codec.search_decoded(batch, 0, [], tuple(wanted), schemas)
     return [message["value"] for message in SearchResult(*found).messages], lacking, undecoded
 
 
@@ -27,6 +27,6 @@ def test_bytes_that_look_like_many_ids_ask_for_few():
 
 
 def test_when_the_time_is_spent_raw_bytes_are_searched_and_counted(monkeypatch):
-    monkeypatch.setattr(decoding, "DECODING_SECONDS_MAX", -1)
+    monkeypatch.setattr(record_codec, "DECODING_SECONDS_MAX", -1)
     shown, _, undecoded = search([b"\0\0\0\0\1\x54", b"\0\0\0\0\1\2"], SCHEMAS, b"\x54")
     assert undecoded == 2 and shown == [{"size": 6, "data": b"\0\0\0\0\1\x54", "schema": {"id": 1}}]

@@ -9,7 +9,7 @@ from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.cedar.engine import CedarAuthorizer, CompiledPolicies
 from rivven.rights.cedar.policies import load_policies, load_schema
 from rivven.rights.cedar.store import read_rules
-from rivven.rights.cedar.validated_policies import Policy, PolicyBook
+from rivven.rights.cedar.validated_policies import Policy, ValidatedPolicies
 from rivven.rights.roles import Memberships, NoRoles
 from rivven.types import Operation, Principal, ResourceType
 
@@ -54,7 +54,7 @@ def write(directory: Path, text: str, name: str = "a.cedar") -> Path:
     return path
 
 
-def book(directory: Path, text: str) -> PolicyBook:
+def book(directory: Path, text: str) -> ValidatedPolicies:
     """The policies of a text, validated against the shipped schema."""
     write(directory, text)
     return load_policies(directory, load_schema())

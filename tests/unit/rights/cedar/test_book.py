@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.rights.cedar import validated_policies as book_module
+from rivven.rights.cedar import validated_policies
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
-from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyBook, parse_book
+from rivven.rights.cedar.validated_policies import PoliciesRefused, ValidatedPolicies, parse_book
 
 FINE = '@id("fine") permit(principal, action == Action::"Read", resource is Topic);\n'
 
 
-def parse(*texts: str) -> PolicyBook:
+def parse(*texts: str) -> ValidatedPolicies:
     """The policies of files called a.cedar, b.cedar, ..."""
     named = {f"{'abc'[number]}.cedar": text for number, text in enumerate(texts)}
     return parse_book(named, "policies", load_schema())
@@ -71,17 +71,17 @@ def test_what_is_refused(text: str, reason: str) -> None:
 
 def test_a_policy_that_only_cedar_finds_is_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     """It could be a forbid: files that are read differently here and there are refused."""
-    monkeypatch.setattr(book_module, "split_statements", lambda text: split_statements(text)[:1])
+    monkeypatch.setattr(validated_policies, "split_statements", lambda text: split_statements(text)[:1])
     assert "a.cedar: read as 1 policies here and as 2 by Cedar" in refusal(FINE + FINE.replace("fine", "b"))
 
 
 def test_every_problem_is_told_up_to_a_number(monkeypatch: pytest.MonkeyPatch) -> None:
     found = refusal("permit(principal, action, resource);\nforbid;", "permit(")
     assert [place in found for place in ("a.cedar:1", "a.cedar:2", "b.cedar:1")] == [True] * 3
-    monkeypatch.setattr(book_module, "PROBLEMS_MAX", 2)
+    monkeypatch.setattr(validated_policies, "PROBLEMS_MAX", 2)
     assert "b.cedar:1" not in refusal("permit(principal, action, resource);\nforbid;", "permit(")
 
 
 def test_the_number_of_policies_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(book_module, "POLICIES_MAX", 1)
+    monkeypatch.setattr(validated_policies, "POLICIES_MAX", 1)
     assert "policies: more than 1 policies" in refusal(FINE, FINE.replace("fine", "other"))
