@@ -257,11 +257,13 @@ def test_masks_and_schemas_come_before_the_records_and_stay(source, target):
         target.until(lambda: f"schema id {taken} is another" in problem_of(target, "masks", topic))
         assert end_of(there, topic) == 2
         # Until the schemas are here, a rule that selects by their tags could not take the old one's place.
-        by_tag = mask(topic, "cards", tags=["PCI"])
+        by_tag = mask(topic, "cards", tags=["CARDHOLDER_DATA"])
         put_rules(giver, by_tag, mask(topic, "names", "name"))
         target.until(
             lambda: any(
-                b"PCI" in each.read_bytes() for each in target.data.glob("metadata*") if each.is_file()
+                b"CARDHOLDER_DATA" in each.read_bytes()
+                for each in target.data.glob("metadata*")
+                if each.is_file()
             )
         )
         assert consume(reader, topic, 1) == [avro(schema, "****", "****")]
