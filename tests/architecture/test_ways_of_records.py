@@ -1,4 +1,4 @@
-"""Each way of records is in `tests/features/data_rules/ways.py`, and those of clients pass `api.topic_handle`.
+"""`tests/features/data_rules/ways.py` lists each way of records, and clients' ways pass `api.topic_handle`.
 
 An import contract keeps the checks and the reader from other modules. It cannot see the methods that a
 partition and its log offer, so this looks for their names.

@@ -1,4 +1,4 @@
-"""The family that holds the cluster's fencing token. `features/tiered_storage/fence.py` keeps its twin in the bucket.
+"""The family that holds the cluster's fencing token. `tiered_storage/fence.py` keeps a copy in the bucket.
 
 A new token is committed here before it is written to the bucket, and only after the bucket has the one before
 it. So the bucket always has `token` or `previous`, unless another copy of the cluster has gone on.

@@ -14,8 +14,7 @@ from itertools import islice
 from rivven.clock import Clock
 from rivven.cluster.links import Call, Links
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication import follower_state
-from rivven.cluster.replication import follower_truncation as mending
+from rivven.cluster.replication import follower_state, follower_truncation
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_answer, encode
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
@@ -266,11 +265,15 @@ class Fetcher:
         try:
             async with context.mending:
                 if self._is_current(followed) and part.diverged is not None:
-                    await mending.cut_back(context.replicas, replica, part.diverged, context.metrics)
+                    await follower_truncation.cut_back(
+                        context.replicas, replica, part.diverged, context.metrics
+                    )
                     followed.newest_shared = part.diverged.epoch
                 elif self._is_current(followed) and part.restart is not None:
                     followed.newest_shared = followed.epoch
-                    await mending.restart(context.replicas, replica, part.restart, context.metrics)
+                    await follower_truncation.restart(
+                        context.replicas, replica, part.restart, context.metrics
+                    )
         except RivvenError as error:
             replica.busy = False
             self._pause(followed, error.message)

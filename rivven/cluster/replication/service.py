@@ -122,7 +122,7 @@ class Replication:
         )
         self._review_everything()
 
-    # -- replica.ReplicaManager --------------------------------------------------------------------------------------
+    # -- replica.ReplicaManager ------------------------------------------------------------------------------
 
     @property
     def alive(self) -> frozenset[int]:

@@ -51,7 +51,8 @@ WAYS = {
     "transform output": Way("rivven_connect.transforming"),
     "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
     "bridge in": Way(
-        "rivven.features.bridges.comparison, rivven.features.bridges.partition_mirror, rivven.features.bridges.fetcher"
+        "rivven.features.bridges.comparison, rivven.features.bridges.partition_mirror,"
+        " rivven.features.bridges.fetcher"
     ),
     "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
@@ -87,7 +88,8 @@ NO_WAYS = {
         " rivven.cluster.replication.replica"
     ),
     "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
-    " rivven.features.tenants.audit.topics, rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
+    " rivven.features.tenants.audit.topics,"
+    " rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It is an ordinary client.": "rivven_cli.bench_sockets",
     "They name a topic, and neither take nor give a record.": (
