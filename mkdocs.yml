@@ -147,7 +147,6 @@ nav:
           - adr/0020-share-groups.md
           - adr/0021-repeated-requests.md
           - adr/0022-processes.md
-          - adr/0023-declared-kinds.md
           - adr/0024-tenants.md
           - adr/0025-governance.md
           - adr/0026-compiled-tls.md

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 import click
 
 from rivven_cli.connecting import connection_options
-from rivven_cli.declared import KINDS
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.lazy import CommandPlace, LazyGroup
 from rivven_client.failures import ClientFailed
@@ -62,11 +61,6 @@ COMMANDS = {
     "completion": CommandPlace(
         "rivven_cli.completion", "completion", "Print the completion script of a shell."
     ),
-}
-COMMANDS |= {
-    name: CommandPlace("rivven_cli.kinds", name, kind["help"])
-    for name, kind in KINDS.items()
-    if name not in COMMANDS
 }
 
 

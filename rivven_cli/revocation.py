@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
 
 import click
 
-from rivven_cli.kinds import with_plain_commands
-from rivven_cli.output import output_option, show_one
+from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
 from rivven_cli.pairs import point_in_time
 from rivven_cli.session import CliSession, pass_session
 
 
-@with_plain_commands
 @click.group()
 def revocation() -> None:
     """Revoke certificates and JWTs, list revocations, take them back."""
@@ -54,7 +51,7 @@ def add(
     output: str,
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
-    from rivven_client.admin import path
+    from rivven_client.revocations import create_revocation
 
     named = {
         "certificate-fingerprint": fingerprint or (certificate and _fingerprint(certificate)),
@@ -66,14 +63,39 @@ def add(
     if len(given) != 1 or (certificate and fingerprint):
         raise click.UsageError("Give one of --certificate, --fingerprint, --serial, --jti and --subject.")
     [(kind, value)] = given
-    body: dict[str, Any] = {"kind": kind, "value": value, "issuer": issuer or "", "reason": reason}
+    times = {}
     now_ms = time.time_ns() // 1_000_000
     if issued_before is not None:
-        body["issued_before_ms"] = point_in_time(issued_before, now_ms)
+        times["issued_before_ms"] = point_in_time(issued_before, now_ms)
     if forget_after is not None:
         moment = point_in_time(forget_after, 0)
-        body["forget_after_ms"] = moment if moment > 0 else now_ms - moment  # 90d: from now on
-    show_one(output, session.admin.post(path("revocations"), body))
+        times["forget_after_ms"] = moment if moment > 0 else now_ms - moment  # 90d: from now on
+    entry = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
+    show_one(output, entry)
+
+
+@revocation.command("list")
+@output_option
+@pass_session
+def list_(session: CliSession, output: str) -> None:
+    """Certificates and JWTs that no longer count."""
+    from rivven_client.revocations import list_revocations
+
+    show_rows(output, list_revocations(session.admin), ("id", "kind", "value", "issuer", "reason"))
+
+
+@revocation.command("remove")
+@click.argument("key", metavar="ID")
+@yes_option
+@output_option
+@pass_session
+def remove(session: CliSession, key: str, yes: bool, output: str) -> None:
+    """Take a revocation back."""
+    from rivven_client.revocations import delete_revocation
+
+    confirm(f"Let the credential of revocation {key} count again?", yes)
+    delete_revocation(session.admin, key)
+    done(output, f"revocation {key} removed", {"removed": key})
 
 
 def _fingerprint(file: Path) -> str:

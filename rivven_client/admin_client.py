@@ -11,11 +11,11 @@ from rivven_client.calls import awaited
 from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login
 from rivven_client.data_rules import AwaitedDataRuleCalls
-from rivven_client.declared import AwaitedDeclaredCalls
 from rivven_client.deleted_topics import AwaitedDeletedTopicCalls
 from rivven_client.rbac import AwaitedRbacCalls
 from rivven_client.registry import AwaitedSchemaCalls
 from rivven_client.remote import AwaitedRemoteCalls
+from rivven_client.revocations import AwaitedRevocationCalls
 from rivven_client.sharing import AwaitedSharingCalls
 from rivven_client.sources import AwaitedSourceCalls
 from rivven_client.tenants import AwaitedTenantCalls
@@ -29,7 +29,7 @@ class Admin(
     AwaitedTransformCalls,
     AwaitedSourceCalls,
     AwaitedSchemaCalls,
-    AwaitedDeclaredCalls,
+    AwaitedRevocationCalls,
     AwaitedRbacCalls,
     AwaitedTenantCalls,
     AwaitedSharingCalls,

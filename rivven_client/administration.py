@@ -25,12 +25,12 @@ from rivven_client.calls import changes, reads
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.data_rules import DataRuleCalls
-from rivven_client.declared import DeclaredCalls
 from rivven_client.deleted_topics import DeletedTopicCalls
 from rivven_client.nodes import NodeFinder
 from rivven_client.rbac import RbacCalls
 from rivven_client.registry import SchemaCalls
 from rivven_client.remote import RemoteCalls
+from rivven_client.revocations import RevocationCalls
 from rivven_client.sharing import SharingCalls
 from rivven_client.sources import SourceCalls
 from rivven_client.tenants import TenantCalls
@@ -48,7 +48,7 @@ class Admin(
     TransformCalls,
     SourceCalls,
     SchemaCalls,
-    DeclaredCalls,
+    RevocationCalls,
     RbacCalls,
     TenantCalls,
     RemoteCalls,

@@ -6,13 +6,8 @@ A route that is not in this list is not served; a test asks each row for its per
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from typing import Any
 
 from rivven.api.realms import Realm
-from rivven.cluster.metadata.image import DECLARED
-from rivven.cluster.metadata.kind import Entries
-from rivven.cluster.metadata.tenants.realms import NESTED
 from rivven.features.bridges import routes as bridges
 from rivven.features.bridges.serving import routes as bridge_consents
 from rivven.features.caches import routes as caches
@@ -41,12 +36,12 @@ from rivven.http.admin import (
     cluster_status,
     deleted_topics,
     keys,
-    kinds,
     metadata,
     node_urls,
     ownership_labels,
     policies,
     quotas,
+    revocations,
     roles,
     secrets,
     sessions,
@@ -122,11 +117,6 @@ def _security(services: AdminServices) -> list[Route]:
         lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata),
         lambda own: ownership_labels.routes(own.metadata),
-        *(partial(_of_kind, family) for family in DECLARED if family in NESTED),
+        lambda own: revocations.routes(own.metadata),
     ]
-    of_root = (row for family in DECLARED if family not in NESTED for row in _of_kind(family, services))
-    return [*of_root, *(row for build in parts for row in in_each_realm(build(services), build))]
-
-
-def _of_kind(family: type[Entries[Any]], own: AdminServices | Realm) -> list[Route]:
-    return kinds.routes(family, own.metadata)
+    return [row for build in parts for row in in_each_realm(build(services), build)]

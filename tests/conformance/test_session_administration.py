@@ -12,6 +12,7 @@ import pytest
 
 from rivven.types import Operation, ResourceType
 from rivven_cli.exits import Exit
+from rivven_client import TLS, sync
 from rivven_client.admin import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
@@ -161,6 +162,16 @@ def test_revocations_outlive_the_broker(
     broker.restart()
     assert is_refused(broker.connection(MTLS).with_certificate(files))
     assert entry["id"] in {item["id"] for item in api_of(broker, broker.admin).listing(path("revocations"))}
+
+
+def test_the_client_library_revokes_lists_and_takes_back(broker: ShippedBroker) -> None:
+    login = {"tls": TLS(broker.pki.ca), "auth": (broker.admin.user, broker.admin.password)}
+    with sync.Admin(servers=broker.connection().bootstrap, admin_url=broker.admin_url(), **login) as admin:
+        entry = admin.create_revocation("certificate-serial", "00:0A", issuer="CN=Other", reason="lost")
+        assert (entry["value"], entry["issuer"], entry["reason"]) == ("a", "CN=Other", "lost")
+        assert entry in admin.revocations()
+        admin.delete_revocation(entry["id"])
+        assert entry not in admin.revocations()
 
 
 def test_who_may_not_alter_the_cluster_ends_and_revokes_nothing(broker: ShippedBroker, user: Account) -> None:

@@ -179,6 +179,14 @@ def test_each_page(console, name):
     assert console.fits()
 
 
+def test_the_page_of_revocations(console, broker):
+    web_of(broker).post("/v1/revocations", {"kind": "jwt-id", "value": "stolen-7", "reason": "<b>lost"})
+    console.go("overview")
+    console.click("Revocations")
+    console.sees("jwt-id", "stolen-7", "<b>lost")
+    assert console.texts("th") == ["Id", "Kind", "Value", "Issuer", "Reason", "Revoked"]
+
+
 def test_the_page_of_sources(console, broker):
     snapshot = {"snapshot_table": "public.invoices", "snapshot_rows": 420_000, "snapshot_tables_left": 2}
     reports = {

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 import rivven
-from rivven.cluster.metadata.image import DECLARED, FAMILIES
+from rivven.cluster.metadata.image import FAMILIES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.service import Coordinator
@@ -33,8 +33,7 @@ pytestmark = pytest.mark.slow
 OUT_OF_REACH = {
     *("Nodes", "Placement", "Holders", "SharedSecrets", "KeyOrders"),  # Only a cluster has them.
     *("UserSettingsFamily", "Roles", "Realms", "Endings", "Marks"),  # Only the Admin API changes them.
-    *("WasmModules", "Transforms", "Bridges"),  # The same.
-    *(family.__name__ for family in DECLARED),  # The same.
+    *("WasmModules", "Transforms", "Bridges", "Revocations"),  # The same.
     "RemoteKeys",  # It ends with its topic.
     "Inheritances",  # They go with their topics.
     "KeptLocation",  # The fixture's broker has no region.

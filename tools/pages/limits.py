@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 
 from rivven.audit.events import TEXT_CHARS_MAX
 from rivven.audit.syslog_sink import MESSAGE_BYTES_MAX
-from rivven.cluster.metadata.image import DECLARED
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven.telemetry.redaction import TEXT_CHARACTERS_MAX
@@ -1380,15 +1379,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             INVALID,
             share=ADMINISTRATORS,
         ),
-        *(
-            Pool(
-                family.kind.plural,
-                f"{family.__module__.removeprefix('rivven.')}:{family.__name__}.kind.at_most",
-                "422",
-                share=ADMINISTRATORS,
-            )
-            for family in DECLARED
-        ),
+        Pool("revocations", "cluster.metadata.revocations:REVOCATIONS_MAX", "422", share=ADMINISTRATORS),
         Pool(
             "subscriptions to metrics of clients",
             "cluster.metadata.client_metrics:SUBSCRIPTIONS_MAX",

@@ -1,7 +1,7 @@
 """A family is one kind of metadata, such as topics or tokens, with its state, commands and events.
 
-To add a kind, declare it with `kind.Kind` or write a class with the members of `Family`, and list it in
-`image.FAMILIES`. A family reads other families only through their public members, found with `Image.of`.
+To add a kind, write a class with the members of `Family`, and list it in `image.FAMILIES`. A family reads
+other families only through their public members, found with `Image.of`.
 """
 
 from __future__ import annotations

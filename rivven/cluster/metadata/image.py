@@ -20,7 +20,6 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.key_orders import KeyOrders
-from rivven.cluster.metadata.kind import Entries
 from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
 from rivven.cluster.metadata.nodes import Nodes
@@ -88,9 +87,6 @@ FAMILIES: tuple[type[Family], ...] = (
     BucketFence,
 )
 """Every kind of metadata, in the order of a snapshot."""
-
-DECLARED = tuple(family for family in FAMILIES if issubclass(family, Entries))
-"""The families whose routes, commands, calls and console table come from a `kind.Kind`."""
 
 
 class ImageReplaced:

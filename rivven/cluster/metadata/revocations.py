@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated
+from typing import Any, ClassVar
 
-from msgspec import Struct, structs
+from msgspec import Struct, convert
 
-from rivven.cluster.metadata.family import Decided, Image
-from rivven.cluster.metadata.kind import Entries, EntryChange, Given, Kind
+from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.errors import InvalidRequest
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
 from rivven.types import Revocable
+
+REVOCATIONS_MAX = 100_000
+"""An entry takes about 0.5 KB. A need for more entries means that credentials live too long."""
 
 TEXT_MAX = 2_048
 """Characters of a name, an id or a reason: subjects of certificates are the longest."""
@@ -53,35 +56,13 @@ class Revocation(Struct, frozen=True, rename=_STORED_AS):
     keeps it permanently. The entry applies until it is removed.
     """
 
-    kind: Annotated[str, Given(choices=KINDS)]
-    value: Annotated[
-        str,
-        Given(
-            "The SHA-256 fingerprint or serial number in hex, the jti, or the sub.",
-            min_length=1,
-            max_length=TEXT_MAX,
-        ),
-    ]
-    issuer: Annotated[
-        str,
-        Given(
-            "The issuing authority's name (RFC 2253) or iss; empty means any, but not for a subject.",
-            max_length=TEXT_MAX,
-        ),
-    ] = ""
-    issued_before_ms: Annotated[
-        int | None, Given("For a subject: tokens issued before this do not count.", ge=0, le=2**53)
-    ] = None
-    reason: Annotated[str, Given("For people and the log.", max_length=TEXT_MAX)] = ""
+    kind: str
+    value: str
+    issuer: str = ""
+    issued_before_ms: int | None = None
+    reason: str = ""
     revoked_at_ms: int = 0
-    forget_after_ms: Annotated[
-        int | None,
-        Given(
-            "When the credential has ended by itself, so that the entry may go; null keeps it.",
-            ge=0,
-            le=2**53,
-        ),
-    ] = None
+    forget_after_ms: int | None = None
 
     @property
     def key(self) -> _Key:
@@ -109,6 +90,18 @@ class TakeBack(Struct, frozen=True):
     id: str
 
 
+class RevocationsStored(Struct, frozen=True):
+    """Event: a revocation was added, or has replaced the revocation with the same id."""
+
+    entry: Revocation
+
+
+class RevocationsDropped(Struct, frozen=True):
+    """Event: the revocations with these ids were taken back or have expired."""
+
+    keys: tuple[str, ...]
+
+
 def normal_serial(text: str) -> str:
     """A hex serial number in canonical form: lower case, no colons, no leading zeros."""
     return text.replace(":", "").lower().lstrip("0") or "0"
@@ -122,38 +115,47 @@ def normal_fingerprint(text: str) -> str:
     return plain
 
 
-def _normalized(entry: Revocation) -> Revocation:
-    spell = {CERTIFICATE_FINGERPRINT: normal_fingerprint, CERTIFICATE_SERIAL: normal_serial}.get(entry.kind)
-    return structs.replace(entry, value=spell(entry.value)) if spell else entry
+def _journal_members(event: RevocationsStored) -> dict[str, Any]:
+    entry = event.entry
+    optional = {
+        "issuer": entry.issuer or None,
+        "issued_before": entry.issued_before_ms,
+        "reason": entry.reason or None,
+        "forget_after": entry.forget_after_ms,
+    }
+    given = {name: value for name, value in optional.items() if value is not None}
+    return {"of": entry.kind, "value": entry.value, "revoked_at": entry.revoked_at_ms, **given}
 
 
-class Revocations(Entries[Revocation]):
-    kind = Kind(
-        entry=Revocation,
-        plural="revocations",
-        key="id",
-        at_most=100_000,  # About 0.5 KB each. A need for more means that credentials live too long.
-        level=1,
-        reach="TENANT",
-        audited="session_change",
-        summary="Certificates and JWTs that no longer count",
-        columns=("id", "kind", "value", "issuer", "reason"),
-        menu="Security",
-        create=EntryChange(
-            Revoke, "revoked", "Revoke a certificate or a JWT; its sessions end", word=None, revokes=True
+class Revocations:
+    """The revocations of the root or of one tenant, indexed by id and by the credential that they name."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        EventCodec(
+            RevocationsStored,
+            "revoked",
+            lambda event: event.entry.id,
+            _journal_members,
+            lambda document: RevocationsStored(convert(document, Revocation)),
         ),
-        request="What no longer counts, named in one of four ways.",
-        delete=EntryChange(TakeBack, "revocations-forgotten", "Take a revocation back", word="remove"),
-        question="Let the credential of revocation {} count again?",
-        describe=None,
-        stamped="revoked_at_ms",
-        normalize=_normalized,
+        EventCodec(
+            RevocationsDropped,
+            "revocations-forgotten",
+            lambda event: str(len(event.keys)),
+            lambda event: {"ids": list(event.keys)},
+            lambda document: RevocationsDropped(tuple(document["ids"])),
+        ),
     )
+    commands: ClassVar[tuple[type, ...]] = (Revoke, TakeBack)
 
     def __init__(self) -> None:
-        super().__init__()
+        self.version = 0
+        self.by_id: dict[str, Revocation] = {}
         self._entries: dict[_Key, Revocation] = {}
         self._ends = Timers[str]()
+
+    def __len__(self) -> int:
+        return len(self.by_id)
 
     def reason(self, credential: Revocable) -> str | None:
         """Why a credential is revoked, or None if it is not."""
@@ -186,30 +188,41 @@ class Revocations(Entries[Revocation]):
 
     def decide(self, command: Revoke | TakeBack, image: Image, now_ms: int) -> Decided:
         if isinstance(command, TakeBack):
-            return self.drop(command.id)
+            if command.id not in self.by_id:
+                raise RivvenError("there is no such revocation", ErrorCode.RESOURCE_NOT_FOUND)
+            return (RevocationsDropped((command.id,)),), self.by_id[command.id]
         entry = command.revocation
         _check(entry)
-        return self.store(entry, image, dropping=self._past(image.of(Tokens), now_ms, entry.key))
+        expired = self._past(image.of(Tokens), now_ms, entry.key)
+        if entry.id not in self.by_id and len(self) - len(expired) >= REVOCATIONS_MAX:
+            reason = f"there can be at most {REVOCATIONS_MAX} revocations"
+            raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
+        dropped = (RevocationsDropped(expired),) if expired else ()
+        return (*dropped, RevocationsStored(entry)), entry
 
     def _past(self, tokens: Tokens, now_ms: int, kept: _Key) -> tuple[str, ...]:
         """Entries whose credential has expired and was not used to make a still valid API token."""
         ended = (
-            self.by_key[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
+            self.by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
         )
         past = [entry for entry in ended if entry.key != kept]
         needed = _keys_of_origins(tokens, now_ms) if past else frozenset()
         over = (entry.id for entry in past if entry.key not in needed)
         return tuple(islice(over, FORGOTTEN_PER_COMMAND_MAX))
 
-    def _put(self, entry: Revocation) -> None:
-        super()._put(entry)
-        self._entries[entry.key] = entry
-        self._ends.set(entry.id, entry.forget_after_ms)
+    def apply(self, event: RevocationsStored | RevocationsDropped, version: int) -> None:
+        if isinstance(event, RevocationsStored):
+            entry = event.entry
+            self.by_id[entry.id] = self._entries[entry.key] = entry
+            self._ends.set(entry.id, entry.forget_after_ms)
+        else:
+            for revocation_id in event.keys:
+                del self._entries[self.by_id.pop(revocation_id).key]
+                self._ends.set(revocation_id, None)
+        self.version = version
 
-    def _remove(self, key: str) -> None:
-        del self._entries[self.by_key[key].key]
-        self._ends.set(key, None)
-        super()._remove(key)
+    def events(self) -> Iterator[RevocationsStored]:
+        return map(RevocationsStored, list(self.by_id.values()))
 
 
 def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:

@@ -9,7 +9,6 @@ from pydantic import Field
 
 from rivven.api.rules import Filter, Reach, Self_
 from rivven.audit.events import principal_text
-from rivven.cluster.metadata.image import DECLARED
 from rivven.features.registry import console as subjects
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
@@ -34,7 +33,7 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 _FOLDERS = ("/v1/authz", "/v1/deleted-topics", "/v1/roles", "/v1/tokens", "/v1/users")
 _READINGS = (
     *("/v1/bridges", "/v1/bridges/{name}", "/v1/cluster"),
-    *("/v1/keys", "/v1/keys/topics", "/v1/listeners", "/v1/sources", "/v1/transforms"),
+    *("/v1/keys", "/v1/keys/topics", "/v1/listeners", "/v1/revocations", "/v1/sources", "/v1/transforms"),
 )
 _RULES = ("/v1/rules", "/v1/rules/revisions", "/v1/rules/findings")
 _TENANT = "/v1/tenants/{tenant}"
@@ -47,12 +46,6 @@ _ABOUT_TENANTS = {
     ("GET", f"{_TENANT}/namespaces/{{namespace}}/usage"),
 }
 """No page shreds a topic, erases a tenant or removes a node, so no browser's session can."""
-
-_TABLES = [
-    {name: getattr(family.kind, name) for name in ("plural", "summary", "columns", "stamped", "menu")}
-    for family in DECLARED
-]
-"""What `pages/kind.js` needs to show each declared kind."""
 
 
 class OwnersQuery(Input):
@@ -90,12 +83,12 @@ def console_routes(
             creates_topics=creates or Operation.CREATE.name in may,
             grace_ms=services.metadata.static_broker_values["delete.topic.grace.ms"],
             manages_tokens=may_manage_tokens(call.subject, call.identity.credential),
-            kinds=_TABLES if call.realm is None else [],
+            kinds=[],  # A browser tab that was opened before an upgrade still reads this key.
             node=nodes.node_id,
             nodes=sorted(services.metadata.image.nodes.alive | {nodes.node_id}),
         )
 
-    readings = {*_READINGS, *_RULES, *(f"/v1/{table['plural']}" for table in _TABLES)}
+    readings = {*_READINGS, *_RULES}
     kafka = Kafka(nodes, services.metadata)
     everywhere = [
         Route(

@@ -2,20 +2,19 @@
 
 import { get, hasSession, logOut } from "./api.js";
 import { button, detail, fill, h, href, link, notice } from "./elements.js";
-import { titled } from "./format.js";
 import { failure } from "./views.js";
 
 const MENU = {
   Cluster: { overview: "Overview", brokers: "Brokers", bridges: "Bridges", quotas: "Quotas" },
   Data: { topics: "Topics", groups: "Consumer groups", transactions: "Transactions", subjects: "Schemas", sources: "Sources", transforms: "Transforms" },
   Access: { users: "Users", tokens: "Tokens", acls: "ACLs", roles: "Roles", rights: "Effective rights", denials: "Why denied?" },
-  Security: { rules: "Rules on data", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys" },
+  Security: { rules: "Rules on data", findings: "PII findings", sessions: "Sessions", audit: "Audit trail", expiry: "Expiry", keys: "Keys", revocations: "Revocations" },
   Tenancy: { tenants: "Tenants", namespaces: "Namespaces", usage: "Usage" },
 };
 const TITLES = new Map(Object.values(MENU).flatMap(Object.entries));
 const PARENTS = new Map([["topic", "topics"], ["group", "groups"], ["subject", "subjects"], ["role", "roles"], ["tenant", "tenants"]]);
-const NEED_DESCRIBE = ["brokers", "bridges", "users", "acls", "roles", "rules", "sessions", "audit", "keys", "usage"];
-const OPERATORS_PAGES = ["brokers", "bridges", "sessions", "expiry", "keys", "tenants"];
+const NEED_DESCRIBE = ["brokers", "bridges", "users", "acls", "roles", "rules", "sessions", "audit", "keys", "revocations", "usage"];
+const OPERATORS_PAGES = ["brokers", "bridges", "sessions", "expiry", "keys", "revocations", "tenants"];
 const TENANTS_PAGES = ["namespaces", "usage"];
 const OF_THE_TENANT = ["users", "namespaces"];
 
@@ -28,7 +27,7 @@ function offered(me, name) {
   if (name === "audit" && me.namespace) return me.may_in_tenant.includes("ALTER");
   if (name === "quotas") return me.may.includes("DESCRIBE_CONFIGS");
   if (name === "tenants" || name === "findings") return me.may.includes("ALTER");
-  return mayOn(me, name).includes("DESCRIBE") || (TITLES.has(name) && ![...NEED_DESCRIBE, ...OF_THE_TENANT].includes(name));
+  return mayOn(me, name).includes("DESCRIBE") || ![...NEED_DESCRIBE, ...OF_THE_TENANT].includes(name);
 }
 
 const app = document.getElementById("app");
@@ -42,9 +41,8 @@ function switchTheme() {
 
 function sidebar(me, current) {
   const entry = ([name, title]) => h("a", { href: href(name), "aria-current": name === current && "page" }, title);
-  const kinds = (title) => me.kinds.filter(({ menu }) => menu === title).map(({ plural }) => [plural, titled(plural)]);
   const groups = Object.entries(MENU).map(([title, pages]) => {
-    const entries = [...Object.entries(pages), ...kinds(title)].filter(([name]) => offered(me, name));
+    const entries = Object.entries(pages).filter(([name]) => offered(me, name));
     return entries.length > 0 && [h("p", {}, title), entries.map(entry)];
   });
   const menu = button("Menu", () => (menu.ariaExpanded = aside.classList.toggle("open")), "menu");
@@ -100,12 +98,11 @@ async function navigate() {
   const [, name = "overview", search] = location.hash.match(/^#\/([^?]+)(.*)/) ?? [];
   const current = PARENTS.get(name) ?? name;
   const query = Object.fromEntries(new URLSearchParams(search));
-  let me, kind, content;
+  let me, content;
   try {
     me = await get("/me");
-    kind = me.kinds.find(({ plural }) => plural === name);
     if (TITLES.has(current) && exists(me, current)) content = await (await import(`./pages/${name}.js`)).default(pageOf(name, query, me, isOpen));
-    else content = kind ? (await import("./pages/kind.js")).default(kind) : notice("warn", "There is no such page.");
+    else content = notice("warn", "There is no such page.");
   } catch (error) {
     if (!me && error.status === 403) return showLogin();
     content = [failure(error), h("div", {}, button("Try again", navigate))];
@@ -113,7 +110,7 @@ async function navigate() {
   if (!isOpen()) return;
   const back = PARENTS.has(name) && h("div.back", {}, link(`← ${TITLES.get(current)}`, current));
   fill(app, me && sidebar(me, current), h("main", {}, back, content));
-  document.title = [query.name, TITLES.get(current) ?? (kind && titled(name)), "Rivven"].filter(Boolean).join(" · ");
+  document.title = [query.name, TITLES.get(current), "Rivven"].filter(Boolean).join(" · ");
   app.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest" });
   scrollTo(0, 0);
   app.querySelector("h1")?.focus();

@@ -56,7 +56,7 @@ FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
         ErrorCode.POLICY_VIOLATION,
     ),
     (quotas.ENTITIES_MAX, quota, ErrorCode.INVALID_REQUEST),
-    (revocations.Revocations.kind.at_most, revocation, ErrorCode.POLICY_VIOLATION),
+    (revocations.REVOCATIONS_MAX, revocation, ErrorCode.POLICY_VIOLATION),
     (
         roles.ROLES_MAX,
         lambda number: roles.PutRole(roles.DynamicRole(f"r{number}", ())),

@@ -6,7 +6,6 @@ import dataclasses
 from typing import Any
 
 import pytest
-from msgspec import structs
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.broker_values import BrokerValues
@@ -25,6 +24,7 @@ from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.cluster.metadata.tokens import RevokeToken
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.authenticator import Credential
+from rivven.machine.state_machine import JournalRecord
 from tests.unit.cluster.metadata.controller import do
 from tests.unit.cluster.metadata.token_world import issue
 
@@ -68,7 +68,7 @@ def test_what_is_revoked_is_refused_and_can_be_taken_back(
     stored = world.submit(Revoke(replace(entry, reason="stolen")))
     assert "stolen" in str(world.family.reason(credential))
     assert world.family.version == world.machine.image.version == 1
-    assert [entry.id for entry in world.family.entries()] == [stored.id]
+    assert [entry.id for entry in world.family.by_id.values()] == [stored.id]
     world.submit(TakeBack(stored.id))
     assert world.family.reason(credential) is None
     assert len(world.family) == 0
@@ -116,7 +116,7 @@ def test_what_is_past_its_end_goes_with_the_next_change(world: World) -> None:
     world.submit(Revoke(Revocation(JWT_ID, "new", forget_after_ms=5000)), now_ms=499)
     assert len(world.family) == 2
     world.submit(Revoke(Revocation(JWT_ID, "newer")), now_ms=500)
-    assert [entry.value for entry in world.family.entries()] == ["new", "newer"]
+    assert [entry.value for entry in world.family.by_id.values()] == ["new", "newer"]
 
 
 ORIGIN_JWT = TokenOrigin("jwt", "id-1", "https://issuer", "alice", issued_at_ms=1000)
@@ -150,11 +150,11 @@ def test_the_same_again_replaces_even_after_its_end(world: World) -> None:
     first = world.submit(Revoke(Revocation(JWT_ID, "id-1", forget_after_ms=500)))
     second = world.submit(Revoke(Revocation(JWT_ID, "id-1", reason="again")), now_ms=600)
     assert first.id == second.id
-    assert [entry.reason for entry in world.family.entries()] == ["again"]
+    assert [entry.reason for entry in world.family.by_id.values()] == ["again"]
 
 
 def test_there_is_an_end_to_how_many(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Revocations, "kind", structs.replace(Revocations.kind, at_most=1))
+    monkeypatch.setattr("rivven.cluster.metadata.revocations.REVOCATIONS_MAX", 1)
     world.submit(Revoke(Revocation(JWT_ID, "a")))
     with pytest.raises(RivvenError) as refused:
         world.submit(Revoke(Revocation(JWT_ID, "b")))
@@ -178,4 +178,32 @@ def test_a_snapshot_holds_everything(world: World) -> None:
     copy = World()
     for event in world.machine.snapshot():
         copy.machine.apply(copy.machine.decode(copy.machine.encode(event)))
-    assert list(copy.family.entries()) == entries
+    assert list(copy.family.by_id.values()) == entries
+
+
+@pytest.mark.parametrize(
+    ("entry", "members"),
+    [
+        (Revocation("jwt-id", "a"), '"of":"jwt-id","value":"a","revoked_at":0'),
+        (
+            Revocation("jwt-subject", "zoë", "https://id", 0, "left", 7, 9000),
+            '"of":"jwt-subject","value":"zoë","revoked_at":7,"issuer":"https://id","issued_before":0,'
+            '"reason":"left","forget_after":9000',
+        ),
+    ],
+)
+def test_revocations_keep_their_released_bytes(machine, entry, members):
+    (stored,) = machine.decide(Revoke(entry), 1, 0).events
+    machine.apply(stored)
+    (dropped,) = machine.decide(TakeBack(entry.id), 2, 0).events
+    for event, key, value in [
+        (stored, f"revoked/{entry.id}", f'\x01{{"kind":"revoked",{members}}}'),
+        (dropped, "revocations-forgotten/1", f'\x01{{"kind":"revocations-forgotten","ids":["{entry.id}"]}}'),
+    ]:
+        record = JournalRecord(key.encode(), value.encode())
+        assert machine.encode(event) == record and machine.decode(record) == event
+
+
+def test_a_stored_entry_opens_although_no_request_could_make_it(machine):
+    record = JournalRecord(b"", b'\x01{"kind":"revoked","of":"jwt-id","value":"%b"}' % (b"x" * 5000))
+    assert machine.decode(record).entry.value == "x" * 5000

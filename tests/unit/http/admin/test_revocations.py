@@ -12,7 +12,7 @@ from rivven.api.rules import Permission
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.revocations import Revocations
-from rivven.http.admin import kinds
+from rivven.http.admin import revocations
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.access import Access
@@ -32,7 +32,7 @@ class World:
     def __init__(self) -> None:
         self.machine = MetadataMachine(BrokerValues(1, {}))
         metadata = SimpleNamespace(image=self.machine.image, submit=self.submit)
-        self.rows = {row.method: row for row in kinds.routes(Revocations, metadata)}  # type: ignore[arg-type]
+        self.rows = {row.method: row for row in revocations.routes(metadata)}  # type: ignore[arg-type]
 
     async def submit(self, command: Any) -> Any:
         return do(self.machine, command, NOW_MS)

@@ -1,0 +1,51 @@
+"""The calls of `Admin` about revoked certificates and JWTs."""
+
+from __future__ import annotations
+
+from rivven_client.admin import AdminApi, path
+from rivven_client.calls import Calls, Item, awaited, changes, reads
+
+
+def list_revocations(api: AdminApi) -> list[Item]:
+    return list(api.listing(path("revocations")))
+
+
+def create_revocation(api: AdminApi, kind: str, value: str, **optional: str | int | None) -> Item:
+    return dict(api.post(path("revocations"), {"kind": kind, "value": value, **optional}))
+
+
+def delete_revocation(api: AdminApi, id_: str) -> None:
+    api.delete(path("revocations", id_))
+
+
+class RevocationCalls(Calls):
+    @reads
+    def revocations(self) -> list[Item]:
+        """Returns the revocations of certificates and JWTs."""
+        return list_revocations(self.api)
+
+    @changes
+    def create_revocation(
+        self,
+        kind: str,
+        value: str,
+        *,
+        issuer: str = "",
+        issued_before_ms: int | None = None,
+        reason: str = "",
+        forget_after_ms: int | None = None,
+    ) -> Item:
+        """Revoke a certificate or a JWT; its sessions end."""
+        times = {"issued_before_ms": issued_before_ms, "forget_after_ms": forget_after_ms}
+        return create_revocation(self.api, kind, value, issuer=issuer, reason=reason, **times)
+
+    @changes
+    def delete_revocation(self, id_: str) -> None:
+        """Remove a revocation, so that its credential is accepted again."""
+        delete_revocation(self.api, id_)
+
+
+class AwaitedRevocationCalls:
+    revocations = awaited(RevocationCalls.revocations)
+    create_revocation = awaited(RevocationCalls.create_revocation)
+    delete_revocation = awaited(RevocationCalls.delete_revocation)
