@@ -72,6 +72,7 @@ nav:
       - operate/regions.md
       - operate/bridges.md
       - operate/tiered-storage.md
+      - operate/upgrade.md
       - operate/backup.md
       - operate/throttles.md
       - operate/monitoring.md
