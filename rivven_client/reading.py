@@ -134,7 +134,7 @@ class BatchReading:
         on_revoked: Hook | None,
         values: Format[Any] = BYTES,
     ) -> None:
-        _check(topics, group, options, on_assigned, on_revoked)
+        check_consumer_arguments(topics, group, options, on_assigned, on_revoked)
         self._start = options.get("start", "earliest")
         self._topics = list(topics)
         self._topic = next((topic for topic in topics if not topic.startswith("^")), None)
@@ -232,7 +232,7 @@ class BatchReading:
             if isinstance(problem, _NOT_THE_RECORDS):
                 return None  # the record itself is good, so `fetch` asks for its key or schema again
             self._given += 1
-            raise _bad_value(message, problem)
+            raise bad_value(message, problem)
         self._given += 1
         return message
 
@@ -414,7 +414,7 @@ class BatchReading:
         unknown: set[Any] = set()
         for number, message in enumerate(messages):
             topic = message.topic() or ""
-            opened: Any = _content(message)
+            opened: Any = content_of(message)
             headers: Any = message.headers() or ()
             try:
                 if self._payloads is not None:
@@ -862,7 +862,7 @@ class BatchReading:
             raise failure from None
 
 
-def _check(
+def check_consumer_arguments(
     topics: Sequence[str],
     group: str | None,
     options: ConsumerOptions,
@@ -978,15 +978,15 @@ def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record
     try:
         return LoadedRecord(message, load(content))
     except ValueError as error:
-        raise _bad_value(message, error) from error
+        raise bad_value(message, error) from error
 
 
-def _content(message: Message) -> bytes | None:
+def content_of(message: Message) -> bytes | None:
     content = message.value()
     return content.encode() if isinstance(content, str) else content
 
 
-def _bad_value(message: Message, why: Exception) -> BadValue:
+def bad_value(message: Message, why: Exception) -> BadValue:
     """Says no more of it than its place: the value may be secret."""
-    record = Record(message, _content(message))
+    record = Record(message, content_of(message))
     return BadValue(f"{record.topic}-{record.partition}@{record.offset}: {type(why).__name__}", record)

@@ -17,7 +17,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import OffsetOutOfRange, StorageFailed
@@ -214,9 +214,9 @@ class LogWriter:
             try:
                 written = file.write((batch if sealed is None else sealed.stored,), segment.end_position)
             except OSError as error:
-                raise _cut_back(file, segment.end_position, error, 0) from error
+                raise cut_back(file, segment.end_position, error, 0) from error
             if written != size:
-                _finish(file, [sealed or Queued(batch, segment, size, end)], written, 0)
+                finish_write(file, [sealed or Queued(batch, segment, size, end)], written, 0)
         except WriteFailed as failure:
             if failure.fatal:
                 context.committer.fail(failure.error)
@@ -867,9 +867,9 @@ def _write_group(file: File, frames: FrameBuffers, group: list[Queued], done: in
     try:
         written = file.write([batch.stored for batch in group], group[0].position)
     except OSError as error:
-        raise _cut_back(file, group[0].position, error, done) from error
+        raise cut_back(file, group[0].position, error, done) from error
     if written != size:
-        _finish(file, group, written, done)
+        finish_write(file, group, written, done)
 
 
 def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
@@ -879,7 +879,7 @@ def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
             batch.seal_with(frames, nonce)
 
 
-def _finish(file: File, group: list[Queued], written: int, done: int) -> None:
+def finish_write(file: File, group: list[Queued], written: int, done: int) -> None:
     """Write the rest after a short write. Each iteration writes at least one byte or fails."""
     start = group[0].position
     rest = memoryview(b"".join(batch.stored for batch in group))
@@ -890,7 +890,7 @@ def _finish(file: File, group: list[Queued], written: int, done: int) -> None:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         except OSError as error:
             whole, position = _whole_batches(group, written)
-            raise _cut_back(file, position, error, done + whole) from error
+            raise cut_back(file, position, error, done + whole) from error
         written += more
 
 
@@ -906,13 +906,24 @@ def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
     return whole, position
 
 
-def _cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
+def cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
     fatal = error.errno not in _PASSING
     try:
         file.truncate(position)
     except OSError:
         fatal = True
     return WriteFailed(error, whole, fatal)
+
+
+class QueueOwner(Protocol):
+    """The methods of `LogWriter` that its queue calls."""
+
+    @property
+    def disturbed(self) -> bool: ...
+
+    def batches_written(self, batches: Sequence[Queued]) -> None: ...
+
+    def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None: ...
 
 
 class WriteQueue:
@@ -928,7 +939,7 @@ class WriteQueue:
         "gathering",
     )
 
-    def __init__(self, context: LogContext, owner: LogWriter) -> None:
+    def __init__(self, context: LogContext, owner: QueueOwner) -> None:
         self._context = context
         self._owner = owner
         self._waiting: list[Queued] = []
