@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from rivven_client.producer import PipelinedClient, Producer
     from rivven_client.profile import Profile, ProfileError, find_profile
     from rivven_client.protobuf_format import Protobuf
-    from rivven_client.reading import BadValue
+    from rivven_client.record_values import BadValue
     from rivven_client.records import Record, Sent
     from rivven_client.resilience import CircuitOpen
     from rivven_client.resilient import ResilientClient
@@ -42,7 +42,7 @@ _PLACES = {
     "Admin": "admin_client",
     "Avro": "avro_format",
     "BYTES": "formats",
-    "BadValue": "reading",
+    "BadValue": "record_values",
     "Cache": "cache_client",
     "ClientFailed": "failures",
     "CircuitOpen": "resilience",

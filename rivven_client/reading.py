@@ -12,15 +12,18 @@ import math
 import threading
 import time
 import uuid
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven_client.arguments import check, check_each, check_options, checked
+from rivven_client.arguments import checked
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
-from rivven_client.credentials import Login, profile_for
+from rivven_client.consumer_options import ConsumerOptions, Hook, check_consumer_arguments
+from rivven_client.consumer_options import ReadingOptions as ReadingOptions
+from rivven_client.consumer_options import check_batch_size as check_batch_size
+from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -28,7 +31,6 @@ from rivven_client.failures import (
     OutcomeUnknown,
     Refused,
     Unavailable,
-    WrongArgument,
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
@@ -39,8 +41,10 @@ from rivven_client.outages import ASK_S
 from rivven_client.pace import Pace
 from rivven_client.payload_format import HEADER, PayloadError
 from rivven_client.process import inherited, tell_of_fork
-from rivven_client.records import LoadedRecord, Record
-from rivven_client.schema_need import codec_of, with_schema
+from rivven_client.record_values import BadValue, bad_value, content_of, record_of
+from rivven_client.record_values import loader as loader
+from rivven_client.records import Record
+from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_client.worker import in_thread
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable
@@ -50,9 +54,7 @@ if TYPE_CHECKING:
 
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
-    from rivven_client.payloads import Payloads
 
-Hook = Callable[[list[Place]], object]
 Result = TypeVar("Result")
 Value = TypeVar("Value")
 
@@ -93,33 +95,6 @@ _BEGINNING = -2
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
-
-
-class ReadingOptions(TypedDict, total=False):
-    """What every consumer here takes beside topics, group and login."""
-
-    payloads: Payloads
-    """Opens values that were sealed before they were sent."""
-    partitions: Collection[int]
-    """Without a group: only these."""
-    start: Literal["earliest", "latest"] | datetime
-    """Where to begin where the group has committed nothing, or without a group; "earliest" by default."""
-    commit: Literal["processed", "manual"]
-    """Whether places are committed as records are processed, which is the default, or by `commit()` only."""
-    commit_every_s: float
-    """How often what was processed is committed, 5 by default, and always when partitions go and at the
-    end."""
-    instance_id: str
-    """A name that this member keeps over restarts: for a while its partitions wait for it."""
-    unreachable_after_s: float
-    """After so long without a connection to any broker, a wait for records raises Unavailable. By default 5
-    until a broker has been reached, and then 10."""
-    settings: Mapping[str, Any]
-    """More settings of librdkafka; they win."""
-
-
-class ConsumerOptions(Login, ReadingOptions, total=False):
-    """The same with the login."""
 
 
 class BatchReading:
@@ -862,47 +837,6 @@ class BatchReading:
             raise failure from None
 
 
-def check_consumer_arguments(
-    topics: Sequence[str],
-    group: str | None,
-    options: ConsumerOptions,
-    on_assigned: Hook | None,
-    on_revoked: Hook | None,
-) -> None:
-    check_options(options, ConsumerOptions)
-    check("on_assigned", on_assigned, Hook | None)
-    check("on_revoked", on_revoked, Hook | None)
-    check_each("topics", topics, str)
-    check("group", group, str | None)
-    if not topics or not all(topics):
-        raise WrongArgument("name at least one topic, and no empty one")
-    if group == "":
-        raise WrongArgument("group must not be empty: leave it out to read without a group")
-    partitions = options.get("partitions")
-    if group is not None and partitions is not None:
-        raise WrongArgument("a group shares partitions out by itself: leave out partitions")
-    if partitions is not None and not partitions:
-        raise WrongArgument("partitions must not be empty: leave it out to read all")
-
-
-def check_batch_size(max_records: int) -> None:
-    """Raise WrongArgument for a size that no batch can have."""
-    check("max_records", max_records, int)
-    if max_records < 1:
-        raise WrongArgument("max_records must be at least 1")
-
-
-def loader(values: Format[Value]) -> Callable[[bytes], Value] | None:
-    """What makes values of bytes; None where they stay bytes."""
-    check("values", values, Format)
-    return None if values is BYTES else _as_it_is if with_schema(values) else values.load
-
-
-def _as_it_is(value: Any) -> Any:
-    """`BatchReading` has decoded it, on the thread that may wait for a registry."""
-    return value
-
-
 def _settings(
     group: str | None, options: ConsumerOptions, by_itself: bool, acknowledged: dict[Place, int]
 ) -> dict[str, Any]:
@@ -960,33 +894,3 @@ def _offsets(parts: Iterable[TopicPartition]) -> dict[Place, int]:
 
 def _ms(when: datetime) -> int:
     return round(1000 * when.timestamp())
-
-
-class BadValue(Refused):
-    """A record whose value cannot be opened or read. `record` has its bytes, for another topic or a log."""
-
-    def __init__(self, reason: str, record: Record[bytes]) -> None:
-        super().__init__(reason, FailureKind.INVALID)
-        self.record = record
-
-
-def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record[Value]:
-    """The record of a message; without `load` the value stays bytes. Raises BadValue."""
-    content: Any = message.value()
-    if load is None or content is None:
-        return Record(message, content)
-    try:
-        return LoadedRecord(message, load(content))
-    except ValueError as error:
-        raise bad_value(message, error) from error
-
-
-def content_of(message: Message) -> bytes | None:
-    content = message.value()
-    return content.encode() if isinstance(content, str) else content
-
-
-def bad_value(message: Message, why: Exception) -> BadValue:
-    """Says no more of it than its place: the value may be secret."""
-    record = Record(message, content_of(message))
-    return BadValue(f"{record.topic}-{record.partition}@{record.offset}: {type(why).__name__}", record)

@@ -16,18 +16,12 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
+from rivven_client.consumer_options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
 from rivven_client.failures import ClientFailed, OutcomeUnknown
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
-from rivven_client.reading import (
-    BatchReading,
-    ConsumerOptions,
-    Hook,
-    ReadingOptions,
-    check_batch_size,
-    loader,
-    record_of,
-)
+from rivven_client.reading import BatchReading
+from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record, Sent
 from rivven_client.resilient import Core, ResilienceOptions, Stats
 from rivven_client.sending import (

@@ -20,7 +20,8 @@ from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
 from rivven.log.upgrade_check import Examiner
-from rivven.log.writer import LogWriter, WriteFailed
+from rivven.log.write_queue import WriteFailed
+from rivven.log.writer import LogWriter
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles, Fault
 from tests.simulation.replication.nodes import SETTINGS, World, table
@@ -99,7 +100,7 @@ async def test_a_large_batch_that_the_disk_refused_reaches_no_follower(world):
     large, copy = await large_batches_wait_for_a_thread(world), world.copy(1)
     with world.monkeypatch.context() as patch:
         full = WriteFailed(OSError(errno.ENOSPC, "full"), 0, False)
-        patch.setattr("rivven.log.writer._attempt", lambda *_: full)
+        patch.setattr("rivven.log.write_queue._attempt", lambda *_: full)
         world.append(copy, large)
         await world.until(lambda: copy.log.log_end_offset == 1)
     await world.produce(B)

@@ -6,7 +6,7 @@ import weakref
 from confluent_kafka import Message
 
 from rivven_client import Record
-from rivven_client.reading import record_of
+from rivven_client.record_values import record_of
 
 MESSAGE = Message(topic="orders", partition=1, offset=2, value=b"one")
 

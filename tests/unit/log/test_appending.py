@@ -9,7 +9,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log import writer
+from rivven.log import write_queue
 from rivven.log.context import LogLimits
 from rivven.log.encryption.sealing import (
     FRAME_OVERHEAD_BYTES,
@@ -302,7 +302,7 @@ SEALED_BYTES = len(batch_of(SEALED_BATCH)) + FRAME_OVERHEAD_BYTES
 def test_what_waits_for_the_thread_is_sealed_as_far_as_there_is_room(
     room: int, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "SEALED_AHEAD_BYTES_MAX", room * SEALED_BYTES)
+    monkeypatch.setattr(write_queue, "SEALED_AHEAD_BYTES_MAX", room * SEALED_BYTES)
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys, limits=replace(LIMITS, thread_write_bytes=1)) as b:
         b.commit(batch_of(SEALED_BATCH))  # the segment's header is written with it

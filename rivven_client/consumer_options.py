@@ -1,0 +1,74 @@
+"""The options of the consumers, and the validation of their arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
+
+from rivven_client.arguments import check, check_each, check_options
+from rivven_client.credentials import Login
+from rivven_client.failures import WrongArgument
+from rivven_client.inputs import Place
+
+if TYPE_CHECKING:
+    from rivven_client.payloads import Payloads
+
+Hook = Callable[[list[Place]], object]
+
+
+class ReadingOptions(TypedDict, total=False):
+    """What every consumer here takes beside topics, group and login."""
+
+    payloads: Payloads
+    """Opens values that were sealed before they were sent."""
+    partitions: Collection[int]
+    """Without a group: only these."""
+    start: Literal["earliest", "latest"] | datetime
+    """Where to begin where the group has committed nothing, or without a group; "earliest" by default."""
+    commit: Literal["processed", "manual"]
+    """Whether places are committed as records are processed, which is the default, or by `commit()` only."""
+    commit_every_s: float
+    """How often what was processed is committed, 5 by default, and always when partitions go and at the
+    end."""
+    instance_id: str
+    """A name that this member keeps over restarts: for a while its partitions wait for it."""
+    unreachable_after_s: float
+    """After so long without a connection to any broker, a wait for records raises Unavailable. By default 5
+    until a broker has been reached, and then 10."""
+    settings: Mapping[str, Any]
+    """More settings of librdkafka; they win."""
+
+
+class ConsumerOptions(Login, ReadingOptions, total=False):
+    """The same with the login."""
+
+
+def check_consumer_arguments(
+    topics: Sequence[str],
+    group: str | None,
+    options: ConsumerOptions,
+    on_assigned: Hook | None,
+    on_revoked: Hook | None,
+) -> None:
+    check_options(options, ConsumerOptions)
+    check("on_assigned", on_assigned, Hook | None)
+    check("on_revoked", on_revoked, Hook | None)
+    check_each("topics", topics, str)
+    check("group", group, str | None)
+    if not topics or not all(topics):
+        raise WrongArgument("name at least one topic, and no empty one")
+    if group == "":
+        raise WrongArgument("group must not be empty: leave it out to read without a group")
+    partitions = options.get("partitions")
+    if group is not None and partitions is not None:
+        raise WrongArgument("a group shares partitions out by itself: leave out partitions")
+    if partitions is not None and not partitions:
+        raise WrongArgument("partitions must not be empty: leave it out to read all")
+
+
+def check_batch_size(max_records: int) -> None:
+    """Raise WrongArgument for a size that no batch can have."""
+    check("max_records", max_records, int)
+    if max_records < 1:
+        raise WrongArgument("max_records must be at least 1")

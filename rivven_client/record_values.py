@@ -1,0 +1,59 @@
+"""Builds a `Record` from a librdkafka message, deserializing its value with the consumer's format."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from rivven_client.arguments import check
+from rivven_client.failures import FailureKind, Refused
+from rivven_client.formats import BYTES, Format
+from rivven_client.records import LoadedRecord, Record
+from rivven_client.schema_need import with_schema
+
+if TYPE_CHECKING:
+    from confluent_kafka import Message
+
+
+Value = TypeVar("Value")
+
+
+def loader(values: Format[Value]) -> Callable[[bytes], Value] | None:
+    """What makes values of bytes; None where they stay bytes."""
+    check("values", values, Format)
+    return None if values is BYTES else _as_it_is if with_schema(values) else values.load
+
+
+def _as_it_is(value: Any) -> Any:
+    """`BatchReading` has decoded it, on the thread that may wait for a registry."""
+    return value
+
+
+class BadValue(Refused):
+    """A record whose value cannot be opened or read. `record` has its bytes, for another topic or a log."""
+
+    def __init__(self, reason: str, record: Record[bytes]) -> None:
+        super().__init__(reason, FailureKind.INVALID)
+        self.record = record
+
+
+def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record[Value]:
+    """The record of a message; without `load` the value stays bytes. Raises BadValue."""
+    content: Any = message.value()
+    if load is None or content is None:
+        return Record(message, content)
+    try:
+        return LoadedRecord(message, load(content))
+    except ValueError as error:
+        raise bad_value(message, error) from error
+
+
+def content_of(message: Message) -> bytes | None:
+    content = message.value()
+    return content.encode() if isinstance(content, str) else content
+
+
+def bad_value(message: Message, why: Exception) -> BadValue:
+    """Says no more of it than its place: the value may be secret."""
+    record = Record(message, content_of(message))
+    return BadValue(f"{record.topic}-{record.partition}@{record.offset}: {type(why).__name__}", record)
