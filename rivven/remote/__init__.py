@@ -1,1 +1,1 @@
-"""The part of a log that lies in a bucket. It knows logs, and nothing of partitions or key stores."""
+"""Stores the remote part of logs in an object store. It does not depend on partitions or key stores."""

@@ -1,4 +1,4 @@
-"""Reads the manifest of one partition in the bucket. It needs no log, so a restore uses it too."""
+"""Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 
 ATTEMPTS_MAX = 5
-"""How often a new writer tries to replace a head that an earlier one keeps changing."""
+"""How often a new leader tries to replace a manifest head that an earlier leader keeps changing."""
 
 
 class Archive:
-    """Its calls raise a BucketError that is reported already, or KeyUnavailable."""
+    """Reads a partition's manifest. Methods raise KeyUnavailable, or a BucketError already reported."""
 
     def __init__(
         self, store: RemoteStore, topic_id: UUID, partition: int, keys: PieceKeys, era: int = 0
@@ -41,7 +41,7 @@ class Archive:
         self.keys = keys
         self.folder = f"{topic_folder(topic_id, era)}{partition}/"
         self.head = ManifestHead(self.folder)
-        """As it was last read or written. Its counter is 0 until then."""
+        """The manifest head as last read or written. Its counter is 0 before the first read."""
         self._etag: str | None = None
 
     @property
@@ -63,7 +63,7 @@ class Archive:
         return self.folder + span.name
 
     async def load(self) -> bool:
-        """Read the head, and say whether there is one. Once it was seen, it must not vanish or go back."""
+        """Reads the manifest head and returns whether it exists. Raises if it has vanished or rolled back."""
         key = self.folder + HEAD_NAME
         with self.store.reporting("reading manifests", key):
             try:
@@ -81,7 +81,7 @@ class Archive:
         return True
 
     def _check(self, found: ManifestHead | None) -> None:
-        """A writer raises here for a head that it must not build on."""
+        """A hook that validates a loaded head. Writers override it to reject a head they must not extend."""
 
     async def raise_generation(self, generation: int) -> None:
         """Fence the writers of all earlier generations. A partition without a head gets an empty one."""
@@ -98,7 +98,7 @@ class Archive:
         raise Conflict(f"{self.folder}{HEAD_NAME} keeps changing")
 
     async def pieces(self, offset: int = 0, timestamp: int | None = None) -> AsyncIterator[Piece]:
-        """The pieces that end after an offset, in order; with a timestamp, only those that reach it."""
+        """Yields the pieces ending after `offset`, in order, except those wholly older than `timestamp`."""
         head = self.head
         for span in from_offset((*head.pages, *head.pieces), offset):
             if timestamp is None or span.max_timestamp >= timestamp:
@@ -112,7 +112,7 @@ class Archive:
         return None if span is None else from_offset(await self.entries(span), offset)[0]
 
     def listed(self, offset: int) -> Piece | None:
-        """Like `piece_at`, but None also if a page would have to be read."""
+        """Like `piece_at`, but makes no request: returns None if the manifest page is not cached."""
         span = self._span_at(offset)
         if not isinstance(span, Page):
             return span
@@ -120,7 +120,7 @@ class Archive:
         return None if pieces is None else from_offset(pieces, offset)[0]
 
     def first_lost(self, offset: int) -> int | None:
-        """Where the first object with a known fault begins, of those that may reach beyond an offset."""
+        """The base offset of the first faulty object that may hold data from `offset` on, or None."""
         names = self.store.faults.by_folder.get(self.folder, ())
         if "" in names or HEAD_NAME in names or self.store.superseded:
             return 0
@@ -135,7 +135,7 @@ class Archive:
         return pages[0] if pages else next(iter(pieces), None)
 
     async def entries(self, span: ManifestEntry) -> Sequence[Piece]:
-        """The pieces of a page, or the piece itself."""
+        """Returns the pieces that a manifest entry covers: those listed in a page, or the single piece."""
         if isinstance(span, Piece):
             return (span,)
         assert isinstance(span, Page)
@@ -149,7 +149,7 @@ class Archive:
         )
 
     async def download(self, piece: Piece) -> tuple[memoryview, Footer]:
-        """All stored batches of a piece, checked, and its footer. Nothing comes from memory."""
+        """Downloads a whole piece, bypassing the caches. Returns its checksummed batches and its footer."""
         key = self.key(piece)
         with self.store.reporting("reading pieces", key):
             whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data

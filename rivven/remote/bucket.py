@@ -1,4 +1,4 @@
-"""The seam to an object store. Keys are relative to the configured prefix."""
+"""The interface to an object store, and its errors. Keys are relative to the configured prefix."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ Body = bytes | bytearray | memoryview
 
 
 class BucketError(StorageFailed):
-    """A call that did not succeed. Clients see KAFKA_STORAGE_ERROR, and try again."""
+    """A request to the object store failed. Clients see KAFKA_STORAGE_ERROR, and retry."""
 
     reason: ClassVar[str] = "unreachable"
     """The label of the fault in `rivven_remote_faults`."""
 
 
 class NoVerdict(BucketError):
-    """No verdict came, so a write may have arrived, or may still arrive later."""
+    """The request's outcome is unknown, as after a timeout: a write may have been applied, or may yet be."""
 
 
 class Conflict(BucketError):
-    """The condition of a write does not hold. An earlier attempt of the same call may be the cause."""
+    """A conditional write's precondition failed. An earlier attempt of the same call may be the cause."""
 
     reason = "conflict"
 
@@ -40,13 +40,13 @@ class NoBucket(Denied):
 
 
 class WrongRegion(BucketError):
-    """The bucket says that it lies elsewhere than the configuration does."""
+    """The bucket reports a different region from the configured one."""
 
     reason = "wrong_region"
 
 
 class Redirected(WrongRegion):
-    """A write was not sent on to the region to which the server redirects."""
+    """The server redirected a write to another region, and the redirect was not followed."""
 
     def __init__(self, region: str) -> None:
         super().__init__(f"the server redirects to {region}, which is not storage.remote.region")
@@ -66,7 +66,7 @@ class Missing(BucketError):
 
 
 class Altered(BucketError):
-    """An object is not what was written. Its reader raises this, because a bucket cannot tell."""
+    """An object differs from what was written. The code that decodes it raises this, never the `Bucket`."""
 
     reason = "altered_object"
 
@@ -83,18 +83,18 @@ class Listed(NamedTuple):
 
 
 class Bucket(Protocol):
-    """Every call has a time limit, retries what may pass, and raises only a `BucketError`."""
+    """An object store. Every call has a timeout, retries transient errors, and raises only `BucketError`."""
 
     async def put(
         self, key: str, body: Body | Sequence[Body], *, if_match: str | None = None, if_absent: bool = False
     ) -> str:
-        """Write an object, whole or not at all, and return its ETag. The parts of a body are not joined."""
+        """Writes an object atomically and returns its ETag. A body in several parts is not concatenated."""
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> Got:
-        """Read an object or a range of it. A range that passes the end gets what there is, or nothing."""
+        """Reads an object or a byte range. A range beyond the object's end returns fewer bytes, or none."""
 
     async def read_into(self, key: str, start: int, buffer: memoryview) -> int:
-        """Like `get` of as many bytes as the buffer has. Returns how many there were."""
+        """Reads up to `len(buffer)` bytes of an object into `buffer`. Returns the number of bytes read."""
 
     async def list(self, prefix: str, *, shallow: bool = False) -> Sequence[Listed]:
         """All objects whose keys begin with `prefix`, sorted by key. `shallow` skips those in folders."""
@@ -106,4 +106,4 @@ class Bucket(Protocol):
         """Delete any number of objects. A key without an object is no error."""
 
     async def location(self) -> str | None:
-        """The region that the server names for the bucket, or None if it names none or refuses to."""
+        """Returns the bucket's region, or None if the server reports none or denies the request."""

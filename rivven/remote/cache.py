@@ -1,7 +1,7 @@
-"""The memory for what a node has read from the bucket. A tenant counts as one holder, like a principal.
+"""A node's cache of extents (byte ranges) read from the bucket, accounted per tenant or principal.
 
-Whoever has most gives way to another. A holder's own extents go only when they are read or left alone, and
-its further loads wait for that. So a consumer of many partitions never evicts what it is about to read.
+The holder with the most memory is evicted in favour of others. A holder's loads evict its own extents only
+once those are fully read or idle. So a consumer of many partitions never evicts what it is about to read.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ CACHE_BYTES_MAX: Final = 256 << 20
 """The default of `storage.remote.cache_bytes`."""
 LOADS_WAITING_MAX: Final = 4096
 OVERHEAD_BYTES: Final = 16 << 10
-"""What each extent is charged beside its bytes. It also bounds their number."""
+"""The memory charged for each extent on top of its data. This also bounds the number of extents."""
 IN_USE_SECONDS: Final = 2.0
-"""An extent that was used this lately, and not to its end, still has a reader."""
+"""An extent counts as in use for this long after a read that did not reach its end."""
 IDLE_SECONDS: Final = 60.0
 SPARE_BUFFERS: Final = 2
-"""So many evicted buffers are kept for the next loads, because fresh pages cost more than the download."""
+"""The number of evicted buffers kept for reuse. Faulting in fresh pages costs more than the download."""
 POLL_SECONDS: Final = 0.01
 
 
 @dataclass(slots=True, eq=False)
 class Room:
-    """The memory of one extent."""
+    """The cache memory reserved for one extent."""
 
     holder: Hashable
     size: int
@@ -44,7 +44,7 @@ class Room:
 
 
 class ReadCache:
-    """It counts and evicts, and the readers hold the bytes. It belongs to the event loop."""
+    """Accounts for and evicts cached extents, whose bytes the readers hold. Use it only on the event loop."""
 
     def __init__(self, tasks: Tasks | None = None, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._tasks = Tasks() if tasks is None else tasks
@@ -52,13 +52,13 @@ class ReadCache:
         self.memory = Ledger()
         self._loads = Ledger()
         self._filled: OrderedDict[Room, None] = OrderedDict()
-        """The first was unused longest. Rooms whose download is under way are not here."""
+        """The loaded extents, least recently used first. Extents still being downloaded are not included."""
         self._lines: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self._spare: deque[bytearray] = deque(maxlen=SPARE_BUFFERS)
         self._sweeping = False
 
     def spawn(self, load: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None] | None:
-        """Start a load, which outlives its request. None if the caller has its share of them."""
+        """Starts a download that outlives its request. Returns None if the caller has too many pending."""
         if not self._loads.fits(who := whose_turn(), 1, LOADS_WAITING_MAX):
             return None
         self._loads.add(who)
@@ -67,8 +67,9 @@ class ReadCache:
         return task
 
     def has_room(self, size: int) -> bool:
-        """Make room for a read-ahead. It leaves half of the cache to those who wait, and evicts only spent
-        extents, or slow readers would evict each other's."""
+        """Frees `size` bytes for a read-ahead, or returns False. Half of the cache is left to waiting
+        readers. Only fully read extents are evicted, or slow readers would evict each other's.
+        """
         memory, size = self.memory, size + OVERHEAD_BYTES
         if memory.used + size <= self._bytes_max // 2:
             return True
@@ -81,7 +82,7 @@ class ReadCache:
         return True
 
     async def take(self, size: int) -> Room:
-        """Wait for memory. `fill` or `release` must follow."""
+        """Reserves `size` bytes, waiting until they are free. The caller must then `fill` or `release`."""
         room = Room(_holder(), size + OVERHEAD_BYTES)
         async with self._lines.setdefault(room.holder, asyncio.Lock()):
             while not self._make_room(room.holder, room.size):  # noqa: ASYNC110 - time alone frees a room
@@ -90,7 +91,7 @@ class ReadCache:
         return room
 
     def buffer(self, room: Room) -> memoryview:
-        """Memory for a room's bytes. It is used again after the eviction, so nobody may keep a view of it."""
+        """Returns a buffer for a reservation. It is reused after eviction, so callers must not keep views."""
         size = room.size - OVERHEAD_BYTES
         fitting = [at for at, spare in enumerate(self._spare) if size <= len(spare) <= size + size // 4]
         room.buffer = self._spare[fitting[0]] if fitting else uncleared(size + size // 8)
@@ -105,13 +106,13 @@ class ReadCache:
             self._sweep()
 
     def use(self, room: Room, *, spent: bool = False) -> None:
-        """With `spent`, a reader has reached the extent's end."""
+        """Marks an extent as recently used. `spent` means that a reader has reached the extent's end."""
         if room in self._filled:
             room.used_at, room.spent = asyncio.get_running_loop().time(), spent
             self._filled.move_to_end(room)
 
     def release(self, room: Room) -> None:
-        if room in self._filled:  # A thread may still write into the buffer of a load that has failed.
+        if room in self._filled:  # A failed load's buffer is not reused: a thread may still write to it.
             del self._filled[room]
             if room.buffer is not None:
                 self._spare.append(room.buffer)
@@ -130,7 +131,7 @@ class ReadCache:
         return True
 
     def _sweep(self) -> None:
-        """Give back the memory of extents that nobody reads."""
+        """Evicts the extents that have been idle for `IDLE_SECONDS`, and frees the spare buffers."""
         loop = asyncio.get_running_loop()
         while self._filled and (oldest := next(iter(self._filled))).used_at <= loop.time() - IDLE_SECONDS:
             self.release(oldest)

@@ -1,4 +1,4 @@
-"""Takes the bytes of the next piece out of a local log."""
+"""Reads the batches for the next piece (an uploaded object) from a partition's local log."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ class PieceCut(NamedTuple):
 
 
 def uploadable_end(log: PartitionLog) -> int:
-    """Below this offset every batch is committed and durable, and every transaction is decided."""
+    """The offset below which every batch is committed and durable, and every transaction has ended."""
     log.usable()
     high_watermark = log.high_watermark()
     return min(high_watermark, log.stable_end(high_watermark), log.durable_end)
 
 
 async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> PieceCut | None:
-    """At most `limit` bytes of one segment, from offset `start` to at most `bound`.
+    """Reads the next piece: at most `limit` bytes of one segment, from offset `start` to at most `bound`.
 
-    None if no batch fits the bound, or the segment has gone meanwhile. Raises KAFKA_STORAGE_ERROR.
+    Returns None if no batch ends below `bound`, or the segment was deleted. Raises KAFKA_STORAGE_ERROR.
     """
-    # These come first, because an index is forgotten only after its records.
+    # Read the aborted transactions before the records, because their index is deleted after the records.
     entries = await log.reader.aborted_entries(start, min(bound, _segment_at(log, start)[1]))
     segment, segment_end = _segment_at(log, start)
     if start < log.log_start_offset:
@@ -74,7 +74,7 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
 
 
 async def bytes_from(log: PartitionLog, offset: int) -> int:
-    """The stored bytes from an offset on. Raises KAFKA_STORAGE_ERROR."""
+    """Returns the size of the local log from `offset` to its end, in bytes. Raises KAFKA_STORAGE_ERROR."""
     if offset >= log.written_end:
         return 0
     context, loaded = log.context, log.usable()
@@ -91,9 +91,9 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
 
 
 async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | None:
-    """The batch at an offset as `ManifestHead.last_batch` names it. Raises KAFKA_STORAGE_ERROR.
+    """Returns the last offset, first timestamp and size of the batch at `offset`. Raises KAFKA_STORAGE_ERROR.
 
-    None if the log does not have it, or if compaction or a repair may have changed it.
+    Returns None if the log does not have the batch, or if compaction or a repair may have changed it.
     """
     if log.config.compacted or not log.log_start_offset <= offset < log.written_end:
         return None
@@ -129,7 +129,7 @@ def _read(
     interval: int,
     transactions: dict[int, int],
 ) -> tuple[SegmentHeader | None, int, Buffer, tuple[Block, ...], bool]:
-    """On a thread. The last value says that no batch follows these in the segment."""
+    """Reads batches on a worker thread. The last value returned is True if they end the segment."""
     written = segment.written_position
     sealed = learn(context.cache, segment) if written else None
     first = first_header_from(context, segment, start, interval) if written else None

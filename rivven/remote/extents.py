@@ -1,6 +1,6 @@
-"""Brings the extents of one partition into memory. An extent is the blocks of a piece that one GET reads.
+"""Downloads and caches the extents of one partition. An extent is the blocks of a piece that one GET reads.
 
-Frames stay sealed here, so nothing in the cache opens once the keys are gone.
+Encrypted frames are cached as ciphertext, so the cache is unreadable once the keys are destroyed.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from rivven.remote.manifest import Piece
 from rivven.remote.piece import Block, Footer
 
 EXTENT_BYTES: Final = 4 << 20
-"""An extent has the blocks that begin within one multiple of this, so a larger batch is never split."""
+"""An extent holds the blocks that begin in one aligned range of this size, so a batch is never split."""
 WIDE_BYTES: Final = 16 << 20
-"""A reader that goes on gets two such ranges ahead. They cost a third less processor time for each byte."""
+"""A sequential reader gets two read-aheads of this size, which cost a third less CPU time per byte."""
 FAILED_SECONDS: Final = (1.0, 30.0)
-"""A failure is the answer for at least the first time, and for the second if no reader has heard of it."""
+"""How long a download error is cached: the first value once a reader has seen it, else the second."""
 FAILURES_REMEMBERED_MAX: Final = 64
 
 Wake = Callable[[], None]
@@ -34,21 +34,21 @@ _end = attrgetter("end")
 
 @dataclass(slots=True, eq=False)
 class Extent:
-    """It stands for the offsets from `start` to before `end`. Some of them may have no batch."""
+    """Cached blocks that cover the offsets from `start` to before `end`. Some offsets may have no batch."""
 
     start: int
     end: int
     piece: Piece
     origin: int
-    """The position of `data` in its object."""
+    """The byte position in the piece's object at which `data` begins."""
     data: memoryview
     blocks: tuple[Block, ...]
     aborted: list[Aborted]
     following: list[int]
-    """The offsets at which the next wide extents begin, up to the first of the next piece."""
+    """The start offsets of the next read-ahead ranges: at most two, and none past the next piece's start."""
     room: Room
     resume: tuple[int, int] = (-1, 0)
-    """The offset and position at which the last read has ended."""
+    """The offset and byte position at which the last read ended, where a sequential read continues."""
 
     def position_of(self, offset: int) -> int:
         """The position in the object of a batch at or shortly before an offset."""
@@ -59,7 +59,7 @@ class Extent:
 
 
 class Extents:
-    """One for each leadership, in which the batch at an offset never changes."""
+    """A partition's cached extents. Valid for one leadership, in which an offset's batch never changes."""
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
@@ -67,10 +67,10 @@ class Extents:
         self._loaded: list[Extent] = []
         self._loads: dict[int, tuple[asyncio.Task[None], set[Wake]]] = {}
         self._failed: dict[int, tuple[RivvenError, float, float]] = {}
-        """The error of an offset, and until when it holds if a reader has heard of it, and if none has."""
+        """Failed downloads by offset: (error, expiry after a reader has seen it, expiry now in force)."""
 
     def ready(self, offset: int, wake: Wake) -> bool:
-        """Whether `find` has an extent or an error. If not, a load begins, and calls `wake` at its end."""
+        """Whether `find` would finish at once. If not, starts a download that calls `wake` when it ends."""
         if self._closed or self._at(offset) is not None or self._failure(offset) is not None:
             return True
         if (load := self._begin(offset)) is not None:
@@ -78,7 +78,7 @@ class Extents:
         return False
 
     async def find(self, offset: int, wake: Wake | None) -> Extent | None:
-        """With `wake`, this never waits, and None is a miss. Raises KAFKA_STORAGE_ERROR."""
+        """The extent at `offset`. With `wake`, returns None instead of waiting. Raises StorageFailed."""
         while (extent := self._at(offset)) is None:
             if self._closed:
                 raise NotLeaderOrFollower
@@ -94,7 +94,7 @@ class Extents:
         return extent
 
     def read_ahead(self, extent: Extent, end: int, *, goes_on: bool) -> None:
-        """Load what follows an extent, below `end`, as far as the cache has memory that nobody needs."""
+        """Prefetches the data after `extent` and below offset `end`, if the cache has spare memory."""
         cache, size = self._archive.store.cache, 0
         for offset in extent.following[: 2 if goes_on else 1]:
             if offset >= end or offset in self._loads or offset in self._failed or self._at(offset):
@@ -105,12 +105,12 @@ class Extents:
                 self._begin(offset)
 
     def forget(self, start: int = 0, end: int | None = None) -> None:
-        """Give up the extents that overlap these offsets, or all."""
+        """Evicts the extents that overlap the offsets from `start` to before `end`; by default, all."""
         for old in [each for each in self._loaded if each.end > start and (end is None or each.start < end)]:
             self._archive.store.cache.release(old.room)
 
     def close(self) -> None:
-        """A load that went on would report the objects of a deleted topic as missing."""
+        """Evicts all extents and cancels downloads, which could report a deleted topic as missing data."""
         self._closed = True
         self.forget()
         for task, _ in self._loads.values():
@@ -154,7 +154,7 @@ class Extents:
         archive, cache = self._archive, self._archive.store.cache
         piece = await archive.piece_at(offset)
         if piece is None or piece.base_offset > offset:
-            raise StorageFailed(f"no piece has the offset {offset}")  # The log start has just passed it.
+            raise StorageFailed(f"no piece has the offset {offset}")  # Below the new log start offset.
         footer = await archive.footer(piece) if piece.size > EXTENT_BYTES else None
         first, stop = (0, 0) if footer is None else _blocks_around(footer, offset, width)
         start = footer.blocks[first - 1].end_offset if footer is not None and first else piece.base_offset
@@ -178,10 +178,10 @@ class Extents:
         end = following[0]
         blocks, aborted = footer.blocks[first:stop], footer.aborted_between(start, end)
         extent = Extent(start, end, piece, origin, data, blocks, aborted, following, room)
-        if (known := self._at(start)) is not None and known.end >= end:  # A wide load has overtaken this one.
+        if (known := self._at(start)) is not None and known.end >= end:  # A read-ahead loaded it first.
             cache.release(room)
             return
-        self.forget(start, end)  # These are narrower, or of a piece that was replaced.
+        self.forget(start, end)  # Overlapping extents are narrower, or belong to a replaced piece.
         self._loaded.insert(bisect_left(self._loaded, end, key=_end), extent)
         cache.fill(room, partial(self._loaded.remove, extent))
 
@@ -189,7 +189,7 @@ class Extents:
         self, key: str, footer: Footer, first: int, stop: int, buffer: memoryview
     ) -> memoryview:
         store, origin = self._archive.store, footer.start_of(first)
-        # The report names the range, or a good read of another range would end it.
+        # The fault's subject includes the position, or a successful read of another range would clear it.
         with store.reporting("reading pieces", f"{key} from position {origin}"):
             data = buffer[: await store.bucket.read_into(key, origin, buffer)]
             footer.check(key, data, first, stop)
@@ -197,7 +197,7 @@ class Extents:
 
 
 def _blocks_around(footer: Footer, offset: int, width: int) -> tuple[int, int]:
-    """The numbers of the first block of an offset's extent, and of the first block after it."""
+    """The index of the first block of the extent that holds `offset`, and of the first block after it."""
     numbers = range(len(footer.blocks))
     at = footer.start_of(min(footer.block_of(offset), numbers[-1]))
     first = bisect_left(numbers, at - at % EXTENT_BYTES, key=footer.start_of)
@@ -205,7 +205,7 @@ def _blocks_around(footer: Footer, offset: int, width: int) -> tuple[int, int]:
 
 
 def _starts_from(piece: Piece, footer: Footer, number: int) -> list[int]:
-    """The first offsets of the wide extent that begins with this block, and of the next one."""
+    """The start offsets of the read-ahead range that begins at block `number`, and of the range after it."""
     starts: list[int] = []
     while number < len(footer.blocks) and len(starts) < 2:
         starts.append(footer.blocks[number - 1].end_offset)
@@ -214,5 +214,5 @@ def _starts_from(piece: Piece, footer: Footer, number: int) -> list[int]:
 
 
 def _reason(error: RivvenError) -> str:
-    """Clients learn nothing of the bucket's names."""
+    """The error text for clients. It omits the bucket's name and the object keys."""
     return str(getattr(error, "reason", error.message))

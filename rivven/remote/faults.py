@@ -1,4 +1,4 @@
-"""The one way to report what is wrong with the bucket: a line in the log, and a gauge with an alert on it."""
+"""Reports every fault of the bucket in one way: a log line, and a gauge that has an alert."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ REASONS: Final = {
 """Every label of `rivven_remote_faults`, with what it means for the operator."""
 
 OF_THE_WHOLE_BUCKET: Final = ("unreachable", "denied", "no_bucket", "wrong_region")
-"""These hit everything that the node tries, so only the first subject gets a line."""
+"""Faults that affect every request of the node. Only their first subject is logged as an error."""
 
 
 class BucketFaults:
-    """What is wrong now. A subject is what the fault is about: a key, a partition, or the bucket."""
+    """The bucket's current faults, by subject: the object key, partition or bucket that is affected."""
 
     def __init__(self, changed: Callable[[str, int], None] = lambda reason, count: None) -> None:
         self._changed = changed
         self.open: dict[str, tuple[str, str]] = {}
         """The reason and the message for each subject."""
         self.by_folder: dict[str, set[str]] = {}
-        """The same subjects, each split after its last slash."""
+        """The subjects of the open faults, split at their last slash: the names in each folder."""
 
     def report(self, subject: str, reason: str, message: str) -> None:
-        """Raise the alert. The line is written once, however often the same fault is found again."""
+        """Records a fault, which raises the alert. A repeat of the same fault is not logged again."""
         before = self.open.get(subject)
         told = reason in OF_THE_WHOLE_BUCKET and any(found == reason for found, _ in self.open.values())
         self.open[subject] = (reason, message)
@@ -62,7 +62,7 @@ class BucketFaults:
                 self._count(before[0])
 
     def clear(self, subject: str) -> None:
-        """The subject works again, or is gone."""
+        """Clears a subject's fault, because the subject works again or no longer exists."""
         if (before := self.open.pop(subject, None)) is not None:
             folder, name = _split(subject)
             self.by_folder[folder].remove(name)
@@ -72,7 +72,7 @@ class BucketFaults:
             self._count(before[0])
 
     def clear_below(self, prefix: str) -> None:
-        """End the faults of all subjects that begin so."""
+        """Clears the faults of all subjects that start with `prefix`."""
         for subject in [subject for subject in self.open if subject.startswith(prefix)]:
             self.clear(subject)
 

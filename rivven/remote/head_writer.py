@@ -1,8 +1,8 @@
-"""Changes the manifest of one partition for one leadership, fenced by conditional writes.
+"""Changes the manifest of one partition during one leadership, fenced by conditional writes.
 
-A leader writes its epoch into the head before anything else. From then on every write of an earlier leader
-fails, however late it arrives. A write without an answer may arrive later too, so the next change reads the
-head again, and a head that names this writer is taken as it is.
+A new leader first writes its epoch into the manifest head. From then on every write of an earlier leader
+fails, however late it arrives. A write that timed out may also be applied later. So the next change reads the
+head again, and adopts it if it carries this writer's id.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 
 DELETE_DELAY_SECONDS = 600
-"""How long an object outlives its entry, so that a read which has begun can end."""
+"""How long an object is kept after it leaves the manifest, so that reads in progress can finish."""
 SWEEP_INTERVAL_MS = 24 * 3600 * 1000
 MISSING_SHOWN = 10
 
 
 class Fenced(StorageFailed):
-    """This leadership has ended, or a later one has taken the head."""
+    """This node no longer leads the partition, or a later leader has taken over the manifest head."""
 
 
 class HeadWriter(Archive):
-    """Its calls also raise Fenced."""
+    """A leader's writer of one partition's manifest. Its methods raise Fenced, and `Archive`'s errors."""
 
     def __init__(
         self, store: RemoteStore, topic_id: UUID, partition: int, epoch: int, keys: PieceKeys, era: int
@@ -50,16 +50,16 @@ class HeadWriter(Archive):
         super().__init__(store, topic_id, partition, keys, era)
         self.epoch = epoch
         self.taken = False
-        """The head has named this writer."""
+        """True once this writer has put its id into the manifest head, which fences earlier leaders."""
         self.closed = False
         self.doomed: deque[tuple[float, Sequence[str]]] = deque()
-        """When to delete which keys. What a crash drops from here, the next sweep finds."""
+        """Pending deletions, as (due time, object keys). If a crash loses them, the next sweep finds them."""
         self._writer = store.random_bytes(8).hex()
         self._current = False
-        """`head` is this writer's, and no write has failed since."""
+        """True if `head` was written by this writer, and no write has failed since."""
         self._refusals = 0
         self._swept = False
-        """Nothing was written since this writer's last sweep."""
+        """True if this writer's last sweep found no object missing, and nothing was written since."""
         self._lock = asyncio.Lock()
 
     def close(self) -> None:
@@ -68,7 +68,7 @@ class HeadWriter(Archive):
         self.store.faults.clear_below(self.folder)
 
     async def take_over(self) -> None:
-        """Read the head and fence its earlier writers. It does nothing once that has succeeded."""
+        """Reads the manifest head and fences its earlier writers. Does nothing after the first success."""
         if not self.taken:
             async with self._changing():
                 pass
@@ -102,7 +102,7 @@ class HeadWriter(Archive):
             raise Fenced("this node does not lead the partition")
 
     def _check(self, found: ManifestHead | None) -> None:
-        """A later leader's head is not even adopted, because its log may differ from this one."""
+        """Raises Fenced for a later leader's head. It is not adopted, as that leader's log may differ."""
         self._check_open()
         if found is None:
             return
@@ -150,11 +150,11 @@ class HeadWriter(Archive):
         try:
             await self.store.put(self.key(span), parts)
         except NoVerdict:
-            self._doom([self.key(span)])  # It may still arrive, even after a sweep.
+            self._doom([self.key(span)])  # The upload may still be applied, even after a sweep.
             raise
 
     async def _replace(self, start: int, end: int, new: Sequence[Piece], /, **changes: Any) -> None:
-        """In one write of the head, list `new` instead of the pieces that lie within `start..end`."""
+        """Replaces the manifest's pieces within the offsets `start..end` by `new`, in one head write."""
         head = self.head
 
         def within(span: ManifestEntry) -> bool:
@@ -166,7 +166,7 @@ class HeadWriter(Archive):
         in_head = not head.pages or end > head.pages[-1].end_offset
         old: list[Piece] = []
         for page in touched:
-            # Deleting its records is the way out of a lost page. The sweep finds its pieces.
+            # Deleting all records of a lost page must work without reading it. The sweep finds its pieces.
             with suppress(*(Missing, Altered) if within(page) else ()):
                 old += await self.entries(page)
         old += head.pieces if in_head else ()
@@ -190,7 +190,7 @@ class HeadWriter(Archive):
             self.store.faults.clear_below(key)
 
     async def tidy(self) -> None:
-        """Delete the objects whose time has come, and sweep once a day. An idle partition asks nothing."""
+        """Runs the deletions that are due, and a daily sweep. An idle partition makes no requests."""
         while self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
             async with self._lock, self.store.changing:
                 if self.doomed and self.doomed[0][0] <= self.store.clock.monotonic():
@@ -201,13 +201,13 @@ class HeadWriter(Archive):
             await self.sweep()
 
     async def sweep(self) -> None:
-        """Report the objects that are lost, and find those that are not listed. `tidy` deletes them."""
+        """Reports listed objects that the bucket lacks, and schedules unlisted objects for deletion."""
         async with self._changing():
             found, listed = set(await self.store.list(self.folder)), {self.folder + HEAD_NAME}
             for span in (*self.head.pages, *self.head.pieces):
                 listed.update(map(self.key, (span, *await self.entries(span))))
-            # This write proves that no later leader had begun before the listing. It also defeats the
-            # writes of this one that are still on their way, and which may list one of these objects.
+            # This write proves that no later leader had taken over before the listing. It also fences this
+            # leader's own head writes that are still in flight, which may reference an unlisted object.
             await self._write(replace(self.head, swept_ms=self.store.clock.now_ms()))
             self._doom(sorted(found.difference(listed, *(keys for _, keys in self.doomed))))
             faults = self.store.faults

@@ -1,7 +1,7 @@
-"""The manifest of one partition in the bucket: a head that is replaced, and pages that never change. Pure.
+"""The format of a partition's manifest in the bucket: a mutable head and immutable pages. No I/O.
 
-A piece exists only while the manifest lists it. The head has the SHA-256 of each page, and each entry has
-that of its piece's footer, so whoever trusts the head can check every byte. docs/formats.md has the layout.
+A piece exists only while the manifest lists it. The head holds each page's SHA-256, and a piece's entry holds
+its footer's, so a trusted head verifies every byte. docs/formats.md has the layout.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ T = TypeVar("T")
 
 
 class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
-    """An object that stands for the offsets from `base_offset` to before `end_offset`."""
+    """Describes an object in the bucket that covers the offsets from `base_offset` to before `end_offset`."""
 
     base_offset: Count
     end_offset: Count
     size: Count
-    """The bytes of its batches as they are stored."""
+    """The stored size of the batches that the entry covers, in bytes."""
     max_timestamp: int
     name: Name
     digest: bytes
@@ -49,13 +49,13 @@ class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """Whole batches of one segment. Offsets may lack a batch, and the first batch may begin earlier."""
+    """An object with whole batches of a segment. Offsets may have gaps; the first batch may start earlier."""
 
     footer_size: Annotated[int, Meta(gt=0, le=MANIFEST_BYTES_MAX)]
     position: Count
-    """Where its bytes lay in their segment. A sealed frame opens only at that position."""
+    """The piece's byte position in its original segment. A sealed frame decrypts only at its position."""
     header: Annotated[bytes, Meta(max_length=SEGMENT_HEADER_BYTES)]
-    """The header of a sealed segment with its data key under the remote key. Empty for plain batches."""
+    """The sealed segment's header, with the data key wrapped by the remote key. Empty for plain batches."""
 
     @property
     def sealed(self) -> SegmentHeader | None:
@@ -63,34 +63,35 @@ class Piece(ManifestEntry, frozen=True, array_like=True, gc=False):
 
 
 class Page(ManifestEntry, frozen=True, array_like=True, gc=False):
-    """Older entries that have moved out of the head."""
+    """An immutable object that lists older pieces, whose entries were moved out of the manifest head."""
 
 
 S = TypeVar("S", bound=ManifestEntry)
 
 
 class ManifestHead(Struct, frozen=True, array_like=True):
-    """Its pages and then its pieces cover `start..end` without a gap. The first may begin before `start`."""
+    """The manifest's root. Pages, then pieces, cover `start..end` gaplessly; the first may start earlier."""
 
     folder: str
     """Binds the head to its topic and partition."""
     generation: Count = 0
     epoch: Count = 0
     counter: Count = 0
-    """Rises with every write, so no two versions have the same ETag."""
+    """Incremented by every write, so no two versions of the head have the same ETag."""
     writer: str = ""
-    """Random for each leadership, because a single node leads in the same epoch after a restart."""
+    """A random id for each leadership. The epoch is not enough: a single node keeps it across restarts."""
     start: Count = 0
     end: Count = 0
     epochs: Epochs = ()
-    """(leader epoch, its first offset) of the offsets from `start - 1` to before `end`."""
+    """The (leader epoch, start offset) pairs that cover the offsets from `start - 1` to before `end`."""
     pages: tuple[Page, ...] = ()
     pieces: tuple[Piece, ...] = ()
     swept_ms: int = 0
-    """When a leader last looked for objects that are not listed."""
+    """When a leader last searched the bucket for objects that the manifest does not list."""
     last_batch: tuple[int, int, int] | None = None
-    """The last offset, first timestamp and size of the batch that was uploaded last. A copy of a disk may
-    have other records in the same leader epoch."""
+    """The last offset, first timestamp and size of the last uploaded batch. This detects a copied disk that
+    has different records in the same leader epoch.
+    """
 
     @property
     def size(self) -> int:
@@ -103,20 +104,20 @@ class ManifestHead(Struct, frozen=True, array_like=True):
 
 
 def topic_folder(topic_id: UUID, era: int = 0) -> str:
-    """A topic gets a new era when its remote data is given up, so a sweep never meets a later upload."""
+    """A topic's key prefix. Discarding its remote data starts a new era, so cleanup spares later uploads."""
     return f"{topic_id}.{era}/" if era else f"{topic_id}/"
 
 
 def from_offset(spans: Sequence[S], offset: int) -> Sequence[S]:
-    """Those that end after an offset."""
+    """Returns the manifest entries that end after `offset`."""
     return spans[bisect_right(spans, offset, key=attrgetter("end_offset")) :]
 
 
 def joined_epochs(known: Epochs, later: Sequence[tuple[int, int]], start: int) -> Epochs:
-    """Continue a head's epochs, and drop those that end before the offset `start - 1`."""
+    """Appends the `later` leader epochs to `known`, and drops those that end before offset `start - 1`."""
     epochs = list(known)
     for entry in later:
-        while epochs and epochs[-1][0] > entry[0]:  # Those were of a history that the log has not followed.
+        while epochs and epochs[-1][0] > entry[0]:  # These epochs belong to a divergent history.
             epochs.pop()
         if not epochs or entry[0] != epochs[-1][0]:
             epochs.append(entry)
@@ -128,7 +129,7 @@ def pack(magic: bytes, value: object) -> bytes:
 
 
 def unpack(key: str, content: bytes, magic: bytes, kind: type[T], digest: bytes | None = None) -> T:
-    """Raises Altered unless the content is whole, of this kind, and has the digest."""
+    """Decodes a manifest object. Raises Altered if it is damaged, of another type, or fails `digest`."""
     if digest is not None and sha256(content).digest() != digest:
         raise Altered(f"{key} is not what the manifest lists")
     try:
@@ -144,7 +145,7 @@ def encode_head(head: ManifestHead) -> bytes:
 
 
 def decode_head(folder: str, content: bytes) -> ManifestHead:
-    """Raises Altered."""
+    """Decodes and validates the manifest head of `folder`. Raises Altered."""
     key = folder + HEAD_NAME
     head = unpack(key, content, HEAD_MAGIC, ManifestHead)
     if head.folder != folder:
@@ -169,7 +170,7 @@ def encode_page(name: str, pieces: Sequence[Piece]) -> tuple[Page, bytes]:
 
 
 def decode_page(folder: str, page: Page, content: bytes) -> tuple[Piece, ...]:
-    """Raises Altered."""
+    """Decodes a manifest page and checks it against its entry in the head. Raises Altered."""
     key = folder + page.name
     pieces = unpack(key, content, PAGE_MAGIC, tuple[Piece, ...], page.digest)
     if not pieces or pieces[0].base_offset != page.base_offset or not _tiled(pieces, page.end_offset):

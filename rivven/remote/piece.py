@@ -1,6 +1,6 @@
-"""A piece as an object: batches as their segment stores them, plain or sealed, and then a footer. Pure.
+"""The format of a piece, an uploaded object: batches as their segment stores them, then a footer. No I/O.
 
-The footer divides the batches into blocks. A reader fetches whole blocks and checks each before it uses one.
+The footer divides the batches into blocks. A reader fetches whole blocks and checks each one's CRC first.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from rivven.remote.manifest import Count, Piece, pack, unpack
 
 FOOTER_MAGIC = b"RVRF"
 BLOCK_BYTES = 64 << 10
-"""A block ends with the first batch that makes it this large."""
+"""The target size of a block. A block ends with the first batch that brings it to this size."""
 ENDED = -1
 _CHECKED_FROM = 21
-"""The position in a batch at which its own CRC begins to count."""
+"""The byte position in a record batch from which the batch's CRC is computed."""
 
 
 class Block(NamedTuple):
-    """Whole batches. They begin where the block before ends."""
+    """A run of whole batches in a piece, with one CRC. A block begins where the previous block ends."""
 
     end_offset: Count
-    """The offset after its last batch."""
+    """The offset after the block's last batch."""
     end: Count
-    """The position in the object after its last batch."""
+    """The byte position in the object after the block's last batch."""
     max_timestamp: int
     crc: int
 
@@ -51,9 +51,9 @@ class Footer(Struct, frozen=True, array_like=True):
     aborted: tuple[Aborted, ...]
     """Every aborted transaction that overlaps the piece, sorted. Its marker may lie in a later piece."""
     wrong_timestamps: bool = False
-    """The batch headers have wrong timestamps (`true_times`), and each block has its segment's largest."""
+    """True if batch headers have wrong timestamps (`true_times`). Blocks then carry the segment's maximum."""
     transactions: dict[int, int] = {}
-    """By transactional producer, the epoch of its last batch in the piece, or ENDED if that is a marker."""
+    """By transactional producer id: the epoch of its last batch in the piece, or ENDED for a marker."""
 
     def block_of(self, offset: int) -> int:
         """The number of the first block that ends after an offset, or the number of blocks if none does."""
@@ -84,10 +84,10 @@ def overlapping(aborted: Iterable[Aborted], start: int, end: int) -> list[Aborte
 def divide(
     data: Buffer, bound: int, *, sealed: bool, transactions: dict[int, int] | None = None
 ) -> tuple[Block, ...]:
-    """The blocks of those batches at the beginning of `data` that are whole and lie below an offset.
+    """Groups the leading batches of `data` that are complete and end below offset `bound` into blocks.
 
-    It fills `transactions` for the footer.
-    Raises CorruptBatch, so that damage on a disk does not replace the other replicas' good copies.
+    Fills `transactions` for the footer. Raises CorruptBatch, so that a batch damaged on this disk is not
+    uploaded in place of the other replicas' intact one.
     """
     view, blocks = memoryview(data), []
     clear, overhead = (FRAME_CLEAR_BYTES, FRAME_OVERHEAD_BYTES) if sealed else (HEADER_BYTES, 0)
@@ -114,7 +114,7 @@ def divide(
 def describe(
     name: str, base_offset: int, end_offset: int, footer: Footer, position: int, header: bytes
 ) -> tuple[Piece, bytes]:
-    """The manifest's entry for a piece, and the bytes that follow its batches."""
+    """Returns the manifest entry for a piece, and the encoded footer that follows the piece's batches."""
     content = pack(FOOTER_MAGIC, footer)
     size = footer.start_of(len(footer.blocks))
     latest = max((block.max_timestamp for block in footer.blocks), default=-1)
@@ -123,7 +123,7 @@ def describe(
 
 
 def decode_footer(key: str, piece: Piece, content: bytes) -> Footer:
-    """Raises Altered."""
+    """Decodes a piece's footer and checks it against the piece's manifest entry. Raises Altered."""
     footer = unpack(key, content, FOOTER_MAGIC, Footer, piece.digest)
     edges = [(piece.base_offset, 0), *(block[:2] for block in footer.blocks)]
     ascending = all(one[0] < other[0] and one[1] < other[1] for one, other in pairwise(edges))

@@ -1,4 +1,4 @@
-"""Tries everything that the broker needs of the bucket. Nothing is uploaded or deleted until it all works."""
+"""Tests every bucket operation that the broker needs. Nothing is uploaded or deleted until all work."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from rivven.remote.store import ForeignPrefix
 
 FOLDER: Final = "probe/"
 AGAIN_SECONDS: Final = 600.0
-"""From a probe that has passed to the next."""
+"""The interval between a successful probe and the next probe."""
 RETRY_SECONDS: Final = (1.0, 15.0)
-"""The first and the longest pause after a probe that has failed."""
+"""The initial and the maximum backoff after a failed probe."""
 LEFTOVER_MS: Final = 86_400_000
-"""An older object is from a probe that was cut off."""
+"""A probe object older than this was left by an interrupted probe, and is deleted."""
 
 
 class BucketProbe:
-    """`name` is what the log calls the bucket."""
+    """Checks periodically that the bucket works. `name` identifies the bucket in logs and faults."""
 
     def __init__(
         self, bucket: Bucket, name: str, faults: BucketFaults, clock: Clock, entropy: Callable[[int], bytes]
@@ -39,9 +39,9 @@ class BucketProbe:
         self._clock, self._entropy = clock, entropy
         self._passed = asyncio.Event()
         self.check_location: Callable[[str], None] | None = None
-        """Gets the region that the bucket names, if it names one. Raises BucketError."""
+        """Called with the region that the bucket reports, if any. Raises BucketError to refuse the region."""
         self.check_owner: Callable[[], Awaitable[object]] | None = None
-        """Raises BucketError. It reports another cluster's prefix, where not even a probe may write."""
+        """Raises a reported BucketError if another cluster owns the prefix, before the probe writes."""
 
     @property
     def passed(self) -> bool:
@@ -51,7 +51,7 @@ class BucketProbe:
         await self._passed.wait()
 
     async def run(self) -> None:
-        """Probe again and again, until it is cancelled."""
+        """Probes the bucket periodically, with backoff after failures, until the task is cancelled."""
         pause, longest = RETRY_SECONDS
         while True:
             if await self.once():
@@ -71,13 +71,13 @@ class BucketProbe:
             return False
         except BucketError as error:
             self._faults.report(self._name, error.reason, str(error))
-            if not isinstance(error, NoVerdict):  # Silence disproves nothing that has been shown.
+            if not isinstance(error, NoVerdict):  # A timeout does not revoke an earlier pass.
                 self._passed.clear()
                 with contextlib.suppress(BucketError):
                     await self._bucket.delete([key])
             return False
         for subject, (reason, _) in list(self._faults.open.items()):
-            # Nobody may repeat a read that has failed, and its alert would then never end.
+            # Clear bucket-wide faults here: a failed read may never be retried, so its alert would stay.
             if subject == self._name or reason in OF_THE_WHOLE_BUCKET:
                 self._faults.clear(subject)
         self._passed.set()
@@ -87,14 +87,14 @@ class BucketProbe:
         bucket = self._bucket
         if self.check_location is not None and (location := await bucket.location()):
             self.check_location(location.lower())
-        # This comes before any write, for which some servers would create the bucket.
+        # List before any write, because some servers create a missing bucket on a write.
         listed = await bucket.list(FOLDER)
         if self.check_owner is not None:
             await self.check_owner()
         try:
             first = await bucket.put(key, b"first")
         except Redirected as redirect:
-            if self.check_location is not None:  # It audits the refusal.
+            if self.check_location is not None:  # The callback writes the refusal to the audit log.
                 self.check_location(redirect.region.lower())
             raise
         with contextlib.suppress(Conflict):

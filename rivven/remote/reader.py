@@ -1,4 +1,4 @@
-"""Reads the remote part of one partition by offset and by time. Whatever fails is KAFKA_STORAGE_ERROR."""
+"""Reads a partition's remote data by offset and by timestamp. Failures are KAFKA_STORAGE_ERROR."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from rivven.remote.piece import overlapping
 class RemoteBatches(NamedTuple):
     buffers: list[Buffer]
     next_offset: int
-    """Without buffers, no batch lies before it."""
+    """The offset to read next. If `buffers` is empty, no batch lies between the requested offset and it."""
     aborted: list[Aborted] | None
 
 
 class RemoteReader:
-    """`end` is always the start of the local log, which serves all that follows."""
+    """Reads a partition's remote data. The methods' `end` is the local log's start offset."""
 
     def __init__(self, archive: Archive, opener: BatchOpener) -> None:
         self._archive = archive
@@ -47,7 +47,7 @@ class RemoteReader:
     async def read(
         self, request: ReadRequest, end: int, wake: Wake | None = None, *, committed_only: bool = False
     ) -> RemoteBatches:
-        """Whole batches. With `wake`, a miss gets none, and `wake` is called when its load has ended."""
+        """Returns whole batches. With `wake`, a cache miss returns none, and `wake` is called once loaded."""
         offset, bytes_max, bound, at_least_one = request
         buffers: list[Buffer] = []
         aborted, size = set[Aborted](), 0
@@ -61,7 +61,7 @@ class RemoteReader:
                 room = min(max(bytes_max - size, 0), LOOP_BYTES_MAX)
                 result = self._take(extent, ReadRequest(offset, room, bound, at_least_one and not size))
             except StorageFailed:
-                if size:  # The reader gets what is whole, and meets the fault with its next request.
+                if size:  # Return the batches read so far. The reader's next request gets the error.
                     break
                 raise
             following = extent.end if result is None else result.next_offset
@@ -76,14 +76,14 @@ class RemoteReader:
                 break
             await asyncio.sleep(0)
         named: list[Aborted] = []
-        if aborted:  # A marker may be gone, from a repair or from the time when the topic was compacted.
+        if aborted:  # An abort marker may be missing, after a repair or an earlier compaction of the topic.
             named, buffers = fit_to_batches(sorted(aborted), buffers)
         return RemoteBatches(buffers, offset, sorted(named) if committed_only else None)
 
     def _take(self, extent: Extent, request: ReadRequest) -> ReadResult | None:
-        """None if the extent has no batch at or after the offset."""
+        """Reads batches from a cached extent. Returns None if it has none from the requested offset on."""
         piece, data = extent.piece, extent.data
-        base = piece.position + extent.origin  # A frame opens only at its position in the segment.
+        base = piece.position + extent.origin  # A frame decrypts only at its position in the segment.
         start, end = piece.position + extent.position_of(request.offset), base + len(data)
 
         def view(size: int, position: int) -> memoryview:
@@ -91,7 +91,7 @@ class RemoteReader:
 
         try:
             if (header := piece.sealed) is None:
-                # They are copied, or a small answer to a stalled consumer would hold the whole extent.
+                # Copy the batches, or a small response to a stalled consumer would pin the whole extent.
                 found = read_batches(lambda *at: bytes(view(*at)), start, end, request, len(data))
             else:
                 seal = Seal(header, self._archive.keys.sealer(header))
@@ -119,7 +119,7 @@ class RemoteReader:
         head = self._archive.head
         spans = from_offset((*head.pages, *head.pieces), start)
         if not any(span.base_offset < end and span.max_timestamp >= timestamp for span in spans):
-            return None  # So the local log is searched even while the bucket is down.
+            return None  # No request is needed, so the local log can be searched while the bucket is down.
         async for piece in self._archive.pieces(start, timestamp):
             if piece.base_offset >= end:
                 break
@@ -128,7 +128,8 @@ class RemoteReader:
                 if block.max_timestamp >= timestamp:
                     async for header, batch in self._batches(offset, block.end_offset):
                         if header.max_timestamp >= timestamp or footer.wrong_timestamps:
-                            with suppress(RecordsUnreadable):  # They are the client's own, as in a segment.
+                            # A client's malformed records are skipped, as in the search of a local segment.
+                            with suppress(RecordsUnreadable):
                                 find = self._opener.first_offset_with_timestamp
                                 if found := await find(bytes(batch), timestamp, records_from):
                                     return found
@@ -136,9 +137,9 @@ class RemoteReader:
         return None
 
     async def largest_timestamp(self, start: int, end: int, at_least: int) -> int | None:
-        """The largest time of the batches from `start` on, unless it is below `at_least`.
+        """Returns the largest timestamp of the batches from offset `start` on, or None if below `at_least`.
 
-        Only the first page, piece and block may begin before `start`, so only they are looked into.
+        Only the first page, piece and block may begin before `start`, so only those are read.
         """
         archive, head = self._archive, self._archive.head
         spans = [span for span in from_offset((*head.pages, *head.pieces), start) if span.base_offset < end]
@@ -166,4 +167,4 @@ class RemoteReader:
 
 
 def _nobody() -> None:
-    """Wakes nobody."""
+    """A wake callback that does nothing."""

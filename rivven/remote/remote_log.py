@@ -1,4 +1,4 @@
-"""The remote part of one partition as its leader drives it: what goes up, and where the log starts."""
+"""The leader's side of a partition's remote log: uploads, retention and the log start offset."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 
 LARGE_BYTES = 1 << 20
-"""An upload of this size waits for one of the node's few places in memory."""
+"""An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""
 
 Resealed = tuple[Buffer, bytes, int]
-"""The stored batches of a piece, its header for the manifest, and its position."""
+"""A re-encrypted piece: its stored batches, its segment header for the manifest, and its byte position."""
 
 
 class LogDiverged(BucketError):
-    """The local log is not the one that the bucket holds the beginning of."""
+    """The local log has diverged from the partition's data in the bucket, and does not continue it."""
 
     reason = "diverged"
 
 
 class RemoteLog(HeadWriter):
-    """One for each leadership. All calls may be repeated after they have failed or were cancelled."""
+    """A partition's remote log for one leadership. Any call may be retried after an error or cancellation."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class RemoteLog(HeadWriter):
         keys: PieceKeys,
         era: int = 0,
     ) -> None:
-        """`log_start` is the start of the whole log as this replica knows it, even without the bucket."""
+        """`log_start` returns this replica's log start offset over both tiers, without asking the bucket."""
         super().__init__(store, log.topic_id, log.partition, epoch, keys, era)
         self.log = log
         self.reader = RemoteReader(self, log.context.opener)
@@ -53,14 +53,14 @@ class RemoteLog(HeadWriter):
         self._inherited_end = log.log_end_offset
         self._fitted = False
         self._differs_at = LONG_MAX
-        """An offset at which the bucket has another batch than the local log."""
+        """An offset at which the bucket's batch differs from the local log's; LONG_MAX if none is known."""
         self._asked_start = 0
         self._oldest: tuple[ManifestHead, Piece | None] | None = None
         self._upload_times: dict[str, int] = {}
-        """By key, for the pieces without a timestamp at which retention waits."""
+        """By object key, the upload time of pieces without timestamps. Retention uses it as their age."""
 
     def close(self) -> None:
-        """The cache keeps nothing of a partition that is not led here, such as a shredded one."""
+        """Also evicts the partition from the read cache, so that nothing of a shredded topic stays there."""
         super().close()
         self.reader.close()
 
@@ -71,7 +71,7 @@ class RemoteLog(HeadWriter):
             state = "is missing" if found is None else f"ends at offset {found.end}"
             raise Missing(f"the head {state}, but the local log begins at {self.log.log_start_offset}")
 
-    # -- both tiers are one log ------------------------------------------------------------------------------
+    # -- consistency of the local and the remote log ---------------------------------------------------------
 
     async def load(self) -> bool:
         exists = await super().load()
@@ -86,7 +86,7 @@ class RemoteLog(HeadWriter):
         return self._fitted or self._holds(self.end)
 
     def _holds(self, end: int) -> bool:
-        """Whether the local log has the history that the head has below an offset."""
+        """Whether the local log and the manifest have the same history below offset `end`."""
         log = self.log
         if end <= self._log_start():
             return True
@@ -95,7 +95,7 @@ class RemoteLog(HeadWriter):
         if end <= log.log_start_offset and not log.context.replicated:
             return True  # A single node forgets the epochs below its local start.
         if end > max(self._inherited_end, log.log_start_offset):
-            return False  # What this leader has appended itself, no earlier one can have uploaded.
+            return False  # No earlier leader can have uploaded records that this leader appended.
         return log.epoch_for_offset(end - 1) == self.epoch_for(end - 1)
 
     def _check_fit(self) -> None:
@@ -106,7 +106,7 @@ class RemoteLog(HeadWriter):
             self._check(self.head)
 
     async def cut_back(self) -> None:
-        """Unlist the pieces that the local log contradicts. This is for a log that is whole on its disk."""
+        """Unlists the pieces that diverge from the local log. Only for a log that is complete on disk."""
         async with self._changing():
             if self.fits():
                 return
@@ -131,14 +131,14 @@ class RemoteLog(HeadWriter):
         return [(self.log.epoch_for_offset(start), start), *self.log.usable().epochs.between(start + 1, end)]
 
     def _epochs(self, start: int, end: int) -> Epochs:
-        """Those of a head that will cover `start..end`."""
+        """Returns the leader epochs for a manifest head that will cover the offsets `start..end`."""
         self._check_open()
         return joined_epochs(self.head.epochs, self._local_epochs(self.end, end), start)
 
     # -- uploading -------------------------------------------------------------------------------------------
 
     def due(self, flush: bool = False) -> bool:
-        """Whether a piece is full or its segment closed. With `flush`, anything stable will do."""
+        """Whether a full piece or a closed segment awaits upload. With `flush`, any stable record counts."""
         log, start = self.log, max(self.end, self._log_start())
         if start >= log.log_end_offset:
             return False
@@ -156,7 +156,7 @@ class RemoteLog(HeadWriter):
         return self.log.reader.bytes_available(start, end, size) >= size
 
     async def upload(self, flush: bool = False) -> bool:
-        """Upload and list one piece if one is due, and say whether it did."""
+        """Uploads one piece and adds it to the manifest, if an upload is due. Returns whether it did."""
         log = self.log
         if not self.due(flush):
             return False
@@ -183,7 +183,7 @@ class RemoteLog(HeadWriter):
         return piece
 
     async def replace_from_log(self) -> bool:
-        """Upload the remote part anew from a compacted log. False if compaction has interfered."""
+        """Re-uploads the remote part from the compacted local log. Returns False if compaction interfered."""
         async with self.store.uploading, self._changing():
             await self._advance(self._log_start())
             at, new, segments = self.start, [], []
@@ -207,7 +207,7 @@ class RemoteLog(HeadWriter):
         change: Callable[[Piece, memoryview], Awaitable[Resealed]],
         offset: int = 0,
     ) -> Piece | None:
-        """Replace the first wanted piece from an offset on by the same batches in other frames."""
+        """Re-encrypts the first `wanted` piece from `offset` on. Returns its replacement, or None."""
         async with self.store.uploading, self._changing():
             async for old in self.pieces(offset):
                 if old.size and wanted(old):
@@ -231,14 +231,14 @@ class RemoteLog(HeadWriter):
         self.reader.forget(old.base_offset, old.end_offset)
         return new
 
-    # -- the start -------------------------------------------------------------------------------------------
+    # -- the log start offset --------------------------------------------------------------------------------
 
     async def advance_start(self, offset: int) -> None:
-        """Save a start that is at most the high watermark. One beyond the remote end moves that end too."""
+        """Saves a log start offset, at most the high watermark. The remote end is raised to it if lower."""
         self._asked_start = max(self._asked_start, offset)
         try:
             if self.log.durable_end < offset <= self.log.high_watermark():
-                # A power cut must not leave a log that ends below the start in its head.
+                # Flush first, or a power cut could leave a log that ends below the manifest's start offset.
                 await self.log.writer.flush(offset)
             async with self._changing():
                 await self._advance(offset)
@@ -252,14 +252,14 @@ class RemoteLog(HeadWriter):
             await self._replace(0, offset, (), start=offset, end=end, epochs=self._epochs(offset, end))
 
     async def retention_start(self) -> int:
-        """Where retention.ms and retention.bytes let the log start. It is at most the remote end."""
+        """The log start offset that retention.ms and retention.bytes allow. It is at most the remote end."""
         log, config, head = self.log, self.log.config, self.head
-        # A mere backup follows its log. It may hold compacted records, which must not count.
+        # A backup without tiering follows local retention: its size may include compacted-away records.
         two_tiers = config.remote_storage_enable or self._log_start() < log.log_start_offset
         if not (config.deletes and two_tiers and self.taken and self.fits()):
             return self.start
         local = 0
-        if config.retention_bytes >= 0:  # What is not committed may be cut off, so it pushes nothing out.
+        if config.retention_bytes >= 0:  # Uncommitted records may be truncated, so they do not count.
             committed = max(head.end, log.committed_end)
             local = await bytes_from(log, head.end) - await bytes_from(log, committed)
         excess = head.size + local - config.retention_bytes
@@ -271,13 +271,14 @@ class RemoteLog(HeadWriter):
             return config.retention_ms >= 0 and await self._time_of(piece) < before_ms
 
         if self._oldest is None or self._oldest[0].pages[:1] != head.pages[:1] or not head.pages:
-            self._oldest = head, await self.piece_at(0)  # It is kept, so that waiting reads no page.
+            self._oldest = head, await self.piece_at(0)  # Cached, so that idle checks read no page.
         start, piece = head.start, self._oldest[1]
         while piece is not None:
             is_expired = await expired(piece)
             if piece.end_offset > log.high_watermark() or (piece.size and not is_expired):
                 break
-            if is_expired:  # Otherwise the piece is empty, and goes with a later one like an empty segment.
+            # An unexpired piece here is empty. It is deleted with a later one, like a segment.
+            if is_expired:
                 start, excess = piece.end_offset, excess - piece.size
             piece = await self.piece_at(piece.end_offset)
         if start > head.start:
@@ -285,17 +286,17 @@ class RemoteLog(HeadWriter):
         return start
 
     async def _time_of(self, piece: Piece) -> int:
-        """The largest timestamp of a piece. A piece without one is as old as its object."""
+        """Returns a piece's largest timestamp, or its object's upload time if the piece has no timestamp."""
         if piece.max_timestamp >= 0:
             return piece.max_timestamp
         if (key := self.key(piece)) not in self._upload_times:
             with self.store.reporting("listing"):
                 found = await self.store.bucket.list(key)
-            # A lost object may be put back, so its retention begins now.
+            # The operator may restore a missing object, so its age counts from now.
             self._upload_times[key] = found[0].modified_ms if found else self.store.clock.now_ms()
         return self._upload_times[key]
 
     async def expire(self) -> None:
-        """Save the start that the replica or retention asks for."""
+        """Advances the manifest's start to the replica's log start offset, or further if retention allows."""
         if (start := max(await self.retention_start(), self._log_start())) > self.start:
             await self.advance_start(start)

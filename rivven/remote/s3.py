@@ -1,7 +1,7 @@
-"""The `Bucket` on S3. boto3 runs in two worker processes, because its Python would slow the event loop.
+"""Implements `Bucket` on S3. boto3 runs in two worker processes, where it cannot slow the event loop.
 
-Uploads, reads for clients and all other calls have threads of their own here, so that none waits for another
-kind. These threads only copy bytes to and from a socket, without the interpreter lock.
+Uploads, clients' reads and all other calls have separate thread pools, so that no kind blocks another. These
+threads only copy bytes to and from a socket, without holding the interpreter lock.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ from rivven.remote.bucket import Body, Denied, Got, Listed
 from rivven.remote.s3_frames import receive, send
 
 UPLOADS_MAX: Final = 3
-"""Bodies above `LARGE_BYTES` that are sent at once. Each lies in the worker's memory meanwhile."""
+"""The most concurrent uploads above `LARGE_BYTES`. Each body is held in the worker's memory meanwhile."""
 DOWNLOADS_MAX: Final = 8
-"""Reads for one principal at once."""
+"""The most concurrent downloads for one principal."""
 SMALL_CALLS_MAX: Final = 8
 LARGE_BYTES: Final = 1 << 20
 KEYS_IN_A_CALL: Final = 1_000
 ATTEMPTS: Final = 3
 SPARE_SECONDS: Final = 60
-"""A worker that is silent for this much longer than its attempts may take is replaced."""
+"""A worker that has not answered this long after all its attempts should have timed out is restarted."""
 SLOWEST_BYTES_PER_SECOND: Final = 128 << 10
 
 _ENVIRONMENT: Final = ("AWS_", "HOME", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_", "REQUESTS_CA_")
 
 
 def require_boto3() -> None:
-    """Raises StartFailed. Only the worker processes import the package."""
+    """Raises StartFailed if boto3 is not installed. Only the worker processes import the package."""
     if importlib.util.find_spec("boto3") is None:
         raise StartFailed("storage.remote needs boto3", how_to_install("aws"), ExitCode.CONFIG)
 
 
 class S3Bucket:
-    """Belongs to the event loop on which it is made. Raises StartFailed if it could never work."""
+    """An S3 bucket, bound to the event loop that creates it. Raises StartFailed for an unusable setup."""
 
     def __init__(self, config: RemoteConfig) -> None:
         require_boto3()
@@ -74,7 +74,7 @@ class S3Bucket:
         }
 
     async def close(self) -> None:
-        """End the workers without waiting for their calls, which fail as `NoVerdict`."""
+        """Kills the worker processes at once. Calls in progress fail with `NoVerdict`."""
         self._reader.close()
         self._writer.close()
         for worker, _ in self._lanes.values():
@@ -122,7 +122,7 @@ class S3Bucket:
             region, _ = await self._call("small", "location", "", ())
         except Denied:
             return None
-        # AWS has no word for its first region, and other servers have none if they know of no regions.
+        # An empty location means us-east-1 on AWS, and on other servers that they have no regions.
         return {"EU": "eu-west-1"}.get(region, region) or ("us-east-1" if self._at_aws else None)
 
     async def _listing(self, prefix: str, **query: str) -> tuple[Sequence[Any], Sequence[str]]:
@@ -158,7 +158,7 @@ class S3Bucket:
         except OSError as lost:
             error, value = "NoVerdict", f"the worker process failed: {lost}"
         finally:
-            abandoned = True  # A cancelled call that still waits for its thread is never made.
+            abandoned = True  # A cancelled call that is still queued for a thread is skipped.
         if error == "Redirected":
             raise seam.Redirected(value)
         if error:
@@ -168,7 +168,7 @@ class S3Bucket:
 
 
 class _S3Process:
-    """One worker process, which starts with the first call and again after its death. Safe for threads."""
+    """One worker process, started by the first call and restarted if it dies. Thread-safe."""
 
     def __init__(self, config: RemoteConfig) -> None:
         self._config = config
@@ -179,17 +179,17 @@ class _S3Process:
     def ask(
         self, name: str, arguments: dict[str, Any], parts: Sequence[Body], into: memoryview | None
     ) -> tuple[Any, bytes]:
-        """Blocks. Raises OSError."""
+        """Sends one call to the worker process and blocks until it answers. Raises OSError."""
         size = sum(map(len, parts)) + (arguments.get("length") or 0)
         seconds = 2 * ATTEMPTS * self._config.timeout_secs + SPARE_SECONDS + size / SLOWEST_BYTES_PER_SECOND
         link, theirs = socket.socketpair()
         with link:
             with theirs, self._lock:
-                with contextlib.suppress(OSError):  # A larger buffer needs fewer switches between the two.
+                with contextlib.suppress(OSError):  # A larger buffer means fewer context switches.
                     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LARGE_BYTES)
                 process, control = self._started()
                 socket.send_fds(control, [b"."], [theirs.fileno()])
-            # With Python's own timeout, the thread would need the interpreter lock after every 200 KB.
+            # Use kernel timeouts: with Python's, the thread needs the interpreter lock after every 200 KB.
             for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
                 link.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", int(seconds), 0))
             try:
@@ -216,7 +216,8 @@ class _S3Process:
             raise OSError("the broker stops")
         if self._running is None or self._running[0].poll() is not None:
             self._end()
-            settings = self._config.model_dump(mode="json") | {"attempts": ATTEMPTS}  # It holds no secret.
+            # The settings appear on the worker's command line. They hold only references to secrets.
+            settings = self._config.model_dump(mode="json") | {"attempts": ATTEMPTS}
             named = {text[4:] for text in map(str, settings.values()) if text.startswith("env:")}
             wanted = [name for name in os.environ if name in named or name.upper().startswith(_ENVIRONMENT)]
             control, theirs = socket.socketpair()

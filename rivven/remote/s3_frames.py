@@ -1,4 +1,4 @@
-"""What a call and its answer look like on the socket between the broker and a worker: JSON, then bytes."""
+"""The framing of requests and responses between the broker and an S3 worker process: JSON, then bytes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def send(link: socket.socket, fields: Any, parts: Sequence[bytes | bytearray | m
 
 
 def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, Any]:
-    """The fields and the bytes, which are a part of `into` if that is given. Raises OSError."""
+    """Returns the next frame's JSON and body. The body is read into `into`, if given. Raises OSError."""
     text_size, body_size = _sizes.unpack(_exactly(link, _sizes.size))
     fields = json.loads(_exactly(link, text_size))
     if into is None:
@@ -34,7 +34,7 @@ def receive(link: socket.socket, into: memoryview | None = None) -> tuple[Any, A
 
 
 def _exactly(link: socket.socket, size: int) -> bytes:
-    """One system call takes it all, so that the thread asks for the interpreter lock only once."""
+    """Receives `size` bytes, normally in one system call, so the interpreter lock is retaken only once."""
     data = b""
     while len(data) < size:
         if not (more := link.recv(size - len(data), socket.MSG_WAITALL)):

@@ -1,7 +1,7 @@
-"""A worker process that runs boto3. Started by `s3`.
+"""A worker process that runs boto3. `rivven.remote.s3` starts it.
 
 Its standard input is a socket, over which the broker passes a new socket for each call. Each call gets a
-thread. The process ends at once with its broker, so that an orphan writes nothing.
+thread. The process exits as soon as the broker does, so that an orphaned worker writes nothing.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ _ELSEWHERE: Final = ("NoSuchBucket", "InvalidBucketName", "PermanentRedirect", "
 _PASSING: Final = ("RequestTimeout", "BadDigest", "IncompleteBody", "SlowDown", "TooManyRequests")
 _LARGE_BYTES: Final = 1 << 20
 _UPLOAD_NICENESS: Final = 10
-"""The MD5 of a piece costs more than storing it did, and must not take the processor from producers."""
+"""Uploads get a low priority, lest they slow producers: a piece's MD5 costs more CPU than storing it did."""
 
 
 class _Redirected(Exception):
-    """boto3 was about to write to the region in the argument."""
+    """boto3 was about to follow a redirect and write to another region. The argument names that region."""
 
 
 class S3Calls:
-    """The operations, on plain values. Each returns its fields and its bytes."""
+    """The S3 operations that the broker can request. Each returns a JSON value and a body of bytes."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
@@ -61,7 +61,7 @@ class S3Calls:
             send(link, *self._answer(name, arguments, body))
 
     def _answer(self, name: str, arguments: dict[str, Any], body: bytes) -> tuple[list[Any], list[bytes]]:
-        """The class of the error or nothing, and the value. No text quotes a secret."""
+        """Runs a call. Returns [error class name or "", value or message] and the body. Quotes no secret."""
         try:
             try:
                 client = self._client()
@@ -75,7 +75,7 @@ class S3Calls:
                 self._made = None
             return _refusal(error, conditional=bool(arguments.get("conditions"))), []
         except (NoCredentialsError, PartialCredentialsError, RivvenError):
-            self._made = None  # A client remembers that it found none.
+            self._made = None  # A boto3 client caches the absence of credentials, so make a new one.
             return ["Denied", "no credentials were found"], []
         except NoConnection as error:
             return ["NoVerdict", str(error)], []
@@ -86,7 +86,7 @@ class S3Calls:
         return ["", value], [data]
 
     def _client(self) -> Any:
-        """The client is made anew when a file of credentials has changed."""
+        """Returns the boto3 client, which is recreated whenever a credentials file has changed."""
         current = credentials_version(self._login, self._shared_files)
         with self._lock:
             if (made := self._made) is None or made[0] != current:
@@ -119,10 +119,10 @@ class S3Calls:
         return client
 
     def put(self, client: Any, body: bytes, key: str, conditions: dict[str, str]) -> tuple[str, bytes]:
-        if len(body) > _LARGE_BYTES and sys.platform == "linux":  # There a priority belongs to one thread.
+        if len(body) > _LARGE_BYTES and sys.platform == "linux":  # On Linux, niceness is per thread.
             with contextlib.suppress(OSError):  # A system call filter may forbid it.
                 os.nice(_UPLOAD_NICENESS)
-        # Without a type, SeaweedFS compresses an object, and then inflates megabytes for each range.
+        # Without a content type, SeaweedFS compresses the object and inflates megabytes for each range read.
         headers = {"ContentMD5": _md5(body), "ContentType": "application/x-rivven"}
         write = partial(client.put_object, Bucket=self._bucket, Key=key, Body=body, **headers)
         if (etag := conditions.get("IfMatch")) is None:
@@ -140,7 +140,7 @@ class S3Calls:
         return done["ETag"], b""
 
     def _etag_of(self, client: Any, key: str) -> str:
-        """Unlike HEAD, a GET has an error code when it fails."""
+        """Returns an object's ETag. It uses GET, because a failed HEAD request carries no error code."""
         got = client.get_object(Bucket=self._bucket, Key=key)
         got["Body"].close()
         return str(got["ETag"])
@@ -190,7 +190,7 @@ def _add_md5(request: Any, **_: Any) -> None:
 
 
 def _stay_in(region: str, request: Any, **_: Any) -> None:
-    """boto3 follows a redirect and remembers it. The signature shows for which region a request is."""
+    """Raises _Redirected if a request is signed for another region. boto3 follows and caches redirects."""
     scope = re.search(r"/\d{8}/([^/]+)/\w+/aws4_request", str(request.headers.get("Authorization")))
     declared = "us-east-1" if region == "aws-global" else region
     if scope is not None and (signed := scope[1]).lower() != declared.lower():
@@ -202,12 +202,12 @@ def _status(error: ClientError) -> int:
 
 
 def _refusal(error: ClientError, *, conditional: bool) -> list[str]:
-    """The class of the error, and its text. The server's own message may quote the credentials."""
+    """Maps an S3 error to a BucketError class name and a text. S3's own message may quote credentials."""
     code = error.response.get("Error", {}).get("Code", "")[:60]
     status = _status(error)
     if code in _ELSEWHERE or status == 301:
         kind = "NoBucket"
-    elif code in ("NoSuchKey", "InvalidObjectState"):  # A lifecycle rule has archived the second.
+    elif code in ("NoSuchKey", "InvalidObjectState"):  # InvalidObjectState: a lifecycle rule archived it.
         kind = "Conflict" if conditional else "Missing"
     elif conditional and status in (409, 412):
         kind = "Conflict"

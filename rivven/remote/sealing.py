@@ -1,4 +1,4 @@
-"""The seam between a partition's part of the bucket and its keys, and the form of a signed head. Pure.
+"""The interface to the keys of a partition's remote objects, and the format of a signed head. No I/O.
 
     signed head    "RVRS" | id of the remote key 16 | HMAC-SHA-256 32 | the head
 
@@ -20,30 +20,30 @@ _TAG_AT: Final = len(_MAGIC) + KEY_ID_BYTES
 _HEAD_AT: Final = _TAG_AT + 32
 
 Tag = Callable[[bytes], bytes]
-"""The HMAC of a message under one remote key."""
+"""A function that returns the HMAC of a message under one remote key."""
 
 
 class PieceKeys(Protocol):
-    """The keys of one partition's objects. KeyUnavailable means: wait, and its text says for what."""
+    """The keys of one partition's objects. KeyUnavailable means retry later; its message gives the cause."""
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
-        """Ask before each upload from a segment with this header, which is None for a plain one.
+        """Checks that a segment may be uploaded; call it before each upload. `header` is None if plain.
 
-        Returns the header for the manifest, with the data key under the remote key; empty for a plain piece.
+        Returns the manifest's header, with the data key wrapped by the remote key; empty for a plain piece.
         """
 
     async def sign(self, content: bytes) -> bytes:
-        """The head as it is stored."""
+        """Returns the encoded manifest head in its stored form, signed if the partition has keys."""
 
     async def verify(self, stored: bytes) -> bytes:
-        """The inverse of `sign`. Raises Altered, also for a plain head where a signed one must be."""
+        """Checks and strips a head's signature. Raises Altered if it is wrong, or required but absent."""
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        """What opens the frames of a piece with this header. It never waits. Raises FrameRefused too."""
+        """Returns the sealer that decrypts a piece with this header. Never blocks. May raise FrameRefused."""
 
 
 class NoKeys:
-    """Implements `PieceKeys` for plain logs alone."""
+    """Implements `PieceKeys` for unencrypted logs only."""
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
         if header is not None:
@@ -63,7 +63,7 @@ class NoKeys:
 
 
 def signed(content: bytes, topic_id: UUID, partition: int, key_id: bytes, tag: Tag) -> bytes:
-    """The signature binds the head to its partition."""
+    """Returns a manifest head with its signature, which binds the head to its topic and partition."""
     return b"".join((_MAGIC, key_id, tag(topic_id.bytes + partition.to_bytes(4, "big") + content), content))
 
 
@@ -73,12 +73,12 @@ def signer_of(stored: bytes) -> bytes | None:
 
 
 def unchecked(stored: bytes) -> bytes:
-    """The head without its signature, for whoever has no keys and only reports."""
+    """Strips a head's signature without verifying it, for callers that have no keys and only report."""
     return stored if signer_of(stored) is None else stored[_HEAD_AT:]
 
 
 def checked(stored: bytes, topic_id: UUID, partition: int, tag: Tag) -> bytes:
-    """The head in a signed one. `tag` is that of the key that it names. Raises Altered."""
+    """Verifies a signed head and returns its content. `tag` must use the head's key. Raises Altered."""
     content = stored[_HEAD_AT:]
     if not hmac.compare_digest(signed(content, topic_id, partition, signer_of(stored) or b"", tag), stored):
         raise Altered("the signature of the manifest does not match")

@@ -1,4 +1,4 @@
-"""What all partitions of a node share of the bucket: whose prefix it is, the bounds, and the reports."""
+"""The bucket state that a node's partitions share: prefix ownership, concurrency limits and faults."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ FENCE_KEY = "fence"
 BACKUP_FOLDER = "backup/"
 OWNER_BYTES_MAX = 4096
 CHANGES_MAX = 16
-"""Most partitions of a node that change their manifest at once."""
+"""The most partitions of a node that may change their manifests concurrently."""
 LARGE_UPLOADS_MAX = 4
-"""Most of those that hold a large piece in memory."""
+"""The most partitions of a node that may hold a large piece in memory for upload at once."""
 REMEMBERED_BYTES_MAX = 4 << 20
-"""Pages and footers in memory, by their stored size. Decoded, they take about eight times as much."""
+"""The limit of the page and footer cache, in stored bytes. Decoded, they take about eight times as much."""
 STALE_SECONDS = 900
-"""Nobody tries an action any more that has not failed for this long, so its alert ends."""
+"""An action's fault is cleared once it has not recurred for this long, since nothing retries it any more."""
 
 T = TypeVar("T")
 
@@ -42,34 +42,34 @@ class ForeignPrefix(BucketError):
 
 
 class NotWritable(BucketError):
-    """The prefix is not claimed, the probe has not passed, or the fence is shut. Each has its own report."""
+    """The prefix is unclaimed, the probe has not passed, or the fence is closed. Each has its own fault."""
 
 
 class BucketChange(Enum):
-    """What a request does to the bucket, which decides how much the fence has to do before it."""
+    """The kind of a write to the bucket. It decides which checks the write fence makes first."""
 
     PIECE = auto()
-    """A piece or page has a new name, and counts only once a head lists it."""
+    """Uploads a piece or page under a new name. The object has no effect until a manifest head lists it."""
     HEAD = auto()
     DELETION = auto()
     BACKUP = auto()
-    """Replaces the metadata or a key store."""
+    """Replaces the backup of the metadata or of a key store."""
     HEARTBEAT = auto()
-    """Vouches for the changes before it."""
+    """Writes a backup heartbeat, which confirms the changes written before it."""
 
 
 class WriteFence(Protocol):
-    """What is needed here of `features.tiered_storage.fence.Fence`."""
+    """The part of `features.tiered_storage.fence.Fence` that this package uses."""
 
     admitted: bool
     superseded: bool
-    """Another copy of this cluster has gone on with the bucket."""
+    """True if another copy of this cluster, such as a cloned disk, has since written to the bucket."""
 
     async def permit(self, change: BucketChange) -> None: ...
 
 
 class OwnerMark(Struct, frozen=True):
-    """The mark of ownership. Each restore raises the generation."""
+    """The content of the `owner` object: the cluster that owns the prefix. A restore raises `generation`."""
 
     cluster_id: str
     generation: Count
@@ -78,13 +78,13 @@ class OwnerMark(Struct, frozen=True):
 
 class Sizes(NamedTuple):
     piece_bytes: int = 64 << 20
-    """A piece is larger only if its one batch is."""
+    """The maximum size of a piece. Only a piece that consists of a single batch can be larger."""
     page_pieces: int = 128
-    """The entries of a page, and the most that the head has."""
+    """The number of pieces in a full manifest page, and the most that the head lists directly."""
 
 
 async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
-    """The mark and its ETag, or None twice. Raises BucketError."""
+    """Returns the prefix's owner record and its ETag, or (None, None) if unclaimed. Raises BucketError."""
     try:
         got = await bucket.get(OWNER_KEY, 0, OWNER_BYTES_MAX)
         owner = msgspec.json.decode(got.data, type=OwnerMark)
@@ -98,7 +98,7 @@ async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
 
 
 class RemoteStore:
-    """Its calls raise BucketError, and have reported it by then unless they say otherwise."""
+    """A node's access to the bucket. Methods report a BucketError as a fault and raise it, unless noted."""
 
     def __init__(
         self,
@@ -116,13 +116,13 @@ class RemoteStore:
         self.sizes = sizes
         self.random_bytes = random_bytes
         self.owner: OwnerMark | None = None
-        """This cluster, while the prefix is known to be its own."""
+        """This cluster's owner record while it is known to own the prefix, else None."""
         self.cache = ReadCache()
         self.changing = asyncio.Semaphore(CHANGES_MAX)
         self.uploading = asyncio.Semaphore(LARGE_UPLOADS_MAX)
         self.permitted = permitted
         self.fence: WriteFence | None = None
-        """Every write and deletion of a running node passes it. A restore has none."""
+        """The fence that must permit every write and deletion of a running node. None during a restore."""
         self._remembered: OrderedDict[str, tuple[Any, int]] = OrderedDict()
         self._remembered_bytes = 0
         self._failed_at: dict[str, float] = {}
@@ -141,7 +141,7 @@ class RemoteStore:
         return self.owner
 
     async def check_owner(self, cluster_id: str, generation: int) -> tuple[OwnerMark | None, str | None]:
-        """Like `read_owner`. Raises ForeignPrefix, and stops all writing, if the mark is another's."""
+        """Like `read_owner`, but raises ForeignPrefix and stops all writes if another cluster owns it."""
         with self.reporting("reading the mark of ownership", OWNER_KEY):
             try:
                 found, etag = await read_owner(self.bucket)
@@ -155,7 +155,7 @@ class RemoteStore:
         return found, etag
 
     async def claim(self, cluster_id: str, generation: int) -> None:
-        """Mark the prefix as this cluster's, or confirm that it still is."""
+        """Records this cluster as the owner of the prefix, or confirms that it still is."""
         mine = OwnerMark(cluster_id, generation)
         while (seen := await self.check_owner(cluster_id, generation))[0] != mine:
             if not self.permitted():
@@ -169,7 +169,7 @@ class RemoteStore:
 
     @contextmanager
     def reporting(self, action: str, key: str = "") -> Iterator[None]:
-        """A bucket that is down or refuses gets one report for each action, however many keys it hits."""
+        """Reports a BucketError as a fault: once per `action` for outages and denials, else per `key`."""
         try:
             yield
         except Conflict:
@@ -189,7 +189,7 @@ class RemoteStore:
         self.faults.clear(key)
 
     async def put_if(self, key: str, content: bytes, etag: str | None) -> str:
-        """Replace the version with this ETag, or create the object. A Conflict is not reported."""
+        """Replaces the object if it has this ETag, or creates it if None. A Conflict is raised unreported."""
         await self._permit(BucketChange.HEAD if key.endswith(f"/{HEAD_NAME}") else BucketChange.BACKUP)
         return await self._put_if(key, content, etag)
 
@@ -219,7 +219,7 @@ class RemoteStore:
             return [found.key for found in await self.bucket.list(prefix)]
 
     async def decoded(self, key: str, start: int, size: int, decode: Callable[[bytes], T]) -> T:
-        """A page or footer, from memory if it was used lately. `decode` raises Altered."""
+        """Returns a decoded page or footer, from the cache if possible. `decode` may raise Altered."""
         if key in self._remembered:
             self._remembered.move_to_end(key)
             known: T = self._remembered[key][0]
@@ -235,5 +235,5 @@ class RemoteStore:
         return value
 
     def remembered(self, key: str) -> Any:
-        """What `decoded` would return without a request, or None."""
+        """Returns the cached page or footer for `key`, or None. Makes no request."""
         return self._remembered.get(key, (None,))[0]
