@@ -1,4 +1,4 @@
-"""The process of one transform or source. It ends with its runner, and cleanly on SIGTERM."""
+"""The child process that runs one transform or source. It exits with its runner, and cleanly on SIGTERM."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def main() -> None:
-    if sys.platform == "linux":  # Unlike the end of the pipe, this also ends a process that hangs.
+    if sys.platform == "linux":  # Unlike EOF on stdin, this also kills a hung child when the runner dies.
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     stop = threading.Event()
     # The handler may interrupt a wait that holds the event's lock, so another thread sets it.
     signal.signal(signal.SIGTERM, lambda *_: threading.Thread(target=stop.set).start())
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     lines, answers = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # What a library prints must not pass for a message.
+    os.dup2(2, 1)  # Redirect stdout to stderr, so that a library's output is not read as a message.
     if not (line := lines.readline()):
         return
     order: Message = json.decode(line)
@@ -47,7 +47,7 @@ def main() -> None:
 
 
 def _listen(lines: BinaryIO, order: Message) -> None:
-    """Later lines replace parts of the order."""
+    """Applies the runner's later messages as updates to `order`. Exits when the runner closes the pipe."""
     for line in lines:
         order.update(json.decode(line))
     os._exit(1)

@@ -1,4 +1,4 @@
-"""The runner's side of a child process. Both sides send lines of JSON, and the first is the child's order."""
+"""The runner's handle on a child process. They exchange JSON lines; the first is the child's job."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ ENVIRONMENT: Final = (
     "SSL_CERT_FILE",
     "TMPDIR",
 )
-"""All that a child inherits, beside the variables that a source names."""
+"""The only environment variables that a child inherits, apart from those that a source's config names."""
 
 STOP_S: Final = 10.0
-"""How long a child may take to finish its transaction and to leave its group."""
+"""How long a stopping child may take to finish its transaction and leave its consumer group."""
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.5, 30.0
 
@@ -38,7 +38,7 @@ Message = dict[str, Any]
 
 
 class ConnectChild:
-    """Use it on one thread: Linux kills the process when the thread that has started it ends."""
+    """A child process. Use it on one thread: Linux kills the child when the thread that started it ends."""
 
     def __init__(self, order: Message, variables: Iterable[str] = ()) -> None:
         kept = {name: os.environ[name] for name in (*ENVIRONMENT, *variables) if name in os.environ}
@@ -67,12 +67,12 @@ class ConnectChild:
 
     def tell(self, message: Message) -> None:
         assert self._process.stdin is not None
-        with suppress(BrokenPipeError):  # `hear` notices the end.
+        with suppress(BrokenPipeError):  # `hear` detects that the child has exited.
             self._process.stdin.write(json.encode(message) + b"\n")
             self._process.stdin.flush()
 
     def hear(self, wait_s: float) -> list[Message]:
-        """What the child has said since the last call."""
+        """Returns the child's messages since the last call, waiting up to `wait_s` for output."""
         assert self._process.stdout is not None
         if not select.select([self._process.stdout], [], [], wait_s)[0]:
             return []
@@ -82,7 +82,7 @@ class ConnectChild:
         return [json.decode(line) for line in lines]
 
     def stop(self, seconds: float = STOP_S) -> list[Message]:
-        """Ask it to end, and kill it after so long. Returns its last words."""
+        """Sends SIGTERM, and kills the child after `seconds`. Returns the child's remaining messages."""
         self._process.terminate()
         said, deadline = [], time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
@@ -102,7 +102,7 @@ class ConnectChild:
 
 
 class RestartPauses:
-    """Each pause is twice as long as the last, until a process has lasted."""
+    """Exponential backoff between restarts. It resets once a process has run for twice `PAUSE_S_MAX`."""
 
     def __init__(self) -> None:
         self._pause_s = 0.0
@@ -116,5 +116,5 @@ class RestartPauses:
 
 
 def plain_profile(profile: Profile) -> Message:
-    """The arguments that make the same profile in a child."""
+    """Returns the keyword arguments from which a child process rebuilds this `Profile`."""
     return {"name": profile.name, "settings": dict(profile.settings), "realm": profile.realm}

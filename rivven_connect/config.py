@@ -1,4 +1,4 @@
-"""The file of `rivven connect`. It is strict, and no error repeats a value, which might be a secret."""
+"""The config file of `rivven connect`. Unknown keys are refused. Errors never quote a (secret) value."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SourceEntry(Struct, forbid_unknown_fields=True, frozen=True):
 
 
 class TransformTrust(Struct, forbid_unknown_fields=True, frozen=True):
-    """Whose deployments the runner runs."""
+    """The runner's `transforms` section: the cluster and signing key whose deployments it trusts."""
 
     cluster_id: str
     cluster_key: str
@@ -50,12 +50,12 @@ class RunnerLogging(Struct, forbid_unknown_fields=True, frozen=True):
 class ConnectConfig(Struct, forbid_unknown_fields=True, frozen=True):
     transforms: TransformTrust | None = None
     sources: dict[str, Any] = {}
-    """As they are written. The child of each makes a `SourceEntry` of it again."""
+    """The raw config of each source, by name. The source's child process parses it into a `SourceEntry`."""
     logging: RunnerLogging = RunnerLogging()
 
 
 def load_connect(path: Path) -> ConnectConfig:
-    """Raises ConfigError."""
+    """Reads and validates the config file of `rivven connect`. Raises ConfigError."""
     content = {key: value for key, value in read_yaml(path).items() if value is not None}
     config = section(content, ConnectConfig, str(path))
     if config.transforms is None and not config.sources:
@@ -80,7 +80,7 @@ def load_connect(path: Path) -> ConnectConfig:
 
 
 def section(written: object, kind: type[Section], file: str = "", key: str = "") -> Section:
-    """Raises ConfigError with the key's path."""
+    """Converts a raw config section to `kind`. Raises ConfigError with the path of the invalid key."""
     try:
         return msgspec.convert(written, kind, strict=False, dec_hook=_reference)
     except msgspec.ValidationError as error:

@@ -1,7 +1,7 @@
-"""Runs a Wasm module of Redpanda's transform ABI on wasmtime, within budgets and without the world.
+"""Runs a Wasm module of Redpanda's transform ABI on wasmtime, within budgets and without files or network.
 
-Such a module never returns: it asks for one batch after another. So each instance has a thread, which waits
-inside `read_batch_header` while the caller has the turn.
+Such a module (a guest) never returns: it asks for one batch after another. So each instance has its own
+thread, which blocks inside `read_batch_header` until the caller supplies the next batch.
 """
 
 from __future__ import annotations
@@ -28,29 +28,30 @@ Reason = Literal["trap", "fuel", "memory", "output", "time", "exit", "record"]
 
 START_FUEL = 200_000_000
 STRIDE = 16
-"""So many cheap records share the fuel of one, because each refill is a call into Python."""
+"""The number of cheap records that share one record's fuel budget, because each refill calls into Python."""
 RUNS_MAX = 5
-"""How many starts and batches one call of `Guest.transform` can take, each with the budget of time."""
+"""The most instance starts and batch runs in one `Guest.transform` call. Each has the full time budget."""
 STACK_BYTES = 512 << 10
 TABLES = 4
 TABLE_ELEMENTS = 100_000
 OBJECT_BYTES = 64
-"""The least that a record or header costs of the output's budget, since each becomes an object in Python."""
+"""The minimum output budget charged for each record or header, since each becomes a Python object."""
 LINE_CHARACTERS = 1000
 
 _WASI = "wasi_snapshot_preview1"
 _REGISTRY = "redpanda_schema_registry"
 _PAGE = 1 << 16
-_BAD_DESCRIPTOR, _INVALID = 8, 28  # WASI's numbers of errors
-_MOST_ENTRIES = 1024  # of a list that a guest passes to WASI
+_BAD_DESCRIPTOR, _INVALID = 8, 28  # WASI error numbers
+_MOST_ENTRIES = 1024  # The most entries accepted in a list that a guest passes to WASI.
 _NO_MEMORY = re.compile(rb"memory allocation of \d+ bytes failed|fatal error: out of memory")
-"""The last words of Rust and Go. wasmtime does not tell the host that it has refused to grow a memory."""
+"""The out-of-memory messages of Rust and Go. wasmtime does not tell the host when it refuses a growth."""
 
 
 @dataclass(frozen=True)
 class Budgets:
-    """`fuel` is for each record, and again for each of its KiB. A whole batch gets as much of the other
-    budgets as a lone record, so no record passes because of its batch."""
+    """A guest's resource limits. `fuel` is per record, plus as much per KiB. The others apply to a whole
+    batch as to a single record, so batching never lets a record exceed them.
+    """
 
     fuel: int = 20_000_000
     memory_bytes: int = 64 << 20
@@ -60,17 +61,17 @@ class Budgets:
 
 
 class GuestError(Exception):
-    """Its text is one line, and holds nothing of a record."""
+    """The base of a Wasm guest's errors. The message is one line, and contains no record data."""
 
 
 class ModuleRefused(GuestError):
-    """The module cannot be compiled, imports what guests do not get, or fails before it asks for records."""
+    """The module does not compile, has a forbidden import, or fails before it asks for records."""
 
     logs: Sequence[str] = ()
 
 
 class GuestFailed(GuestError):
-    """A batch has failed and has no outputs. `index` is that of the input which the guest had read last."""
+    """The guest failed on a batch, which yields no output. `index` identifies the input it read last."""
 
     def __init__(self, reason: Reason, what: str, index: int | None = None) -> None:
         super().__init__(f"the module {what}")
@@ -78,7 +79,7 @@ class GuestFailed(GuestError):
 
 
 class Guest:
-    """A compiled module and its running instance. One thread at a time may use it. Raises ModuleRefused."""
+    """A compiled module and its running instance. Not thread-safe. Creating it may raise ModuleRefused."""
 
     def __init__(
         self,
@@ -96,9 +97,10 @@ class Guest:
         self._started()
 
     def transform(self, records: Sequence[Input]) -> list[Output]:
-        """Blocks. Raises GuestFailed, after which the next call starts a new instance, and ModuleRefused.
+        """Runs the guest on a batch, and blocks until it is done. Raises GuestFailed or ModuleRefused.
 
-        Only the failure of a lone record is final. The caller splits a larger batch that fails.
+        The next call after a failure starts a new instance. A failure is final only for a single record: the
+        caller must split a larger batch that fails.
         """
         if not records:
             return []
@@ -118,8 +120,9 @@ class Guest:
             raise
 
     def _run_on_new_instance(self, lone: Sequence[Input]) -> list[Output]:
-        """A used instance may owe a garbage collection, or have leaked its memory. A new one may initialise
-        lazily, so it gets extra fuel. If it needs that, a second run shows what the record itself costs."""
+        """Retries one record: the old instance may have leaked, or been due for garbage collection. The new
+        one gets extra fuel for lazy initialisation; if it uses any, a rerun checks the record's own cost.
+        """
         outputs = self._run(lone, START_FUEL)
         if self._started().fuel_left() < START_FUEL:
             self._printed.take()
@@ -134,7 +137,7 @@ class Guest:
             raise
 
     def logs(self) -> list[str]:
-        """Takes the lines that the guest has printed since the last call."""
+        """Returns and clears the lines that the guest has printed since the last call."""
         return self._printed.take()
 
     def close(self) -> None:
@@ -166,7 +169,7 @@ class Guest:
                 raise _too_much_output(self._budgets, bad.source) from None
             if bad.topic is None:
                 raise GuestFailed("record", "wrote a malformed record", bad.source) from None
-            # The name may be made of a record, so it is only for those who may read the logs.
+            # The topic name may contain record data, so it goes to the guest's log and not into the error.
             self._printed.add(b"\nno output topic: %b\n" % bad.topic[:250])
             raise GuestFailed("record", "wrote to a topic that is none of its outputs", bad.source) from None
 
@@ -180,24 +183,24 @@ def _too_much_output(budgets: Budgets, index: int | None) -> GuestFailed:
 
 
 def _cause(error: Exception) -> str:
-    """wasmtime's reason without its backtrace. It may quote names from the module."""
+    """Returns the cause of a wasmtime error without its backtrace. It may quote names from the module."""
     lines = str(error).rpartition("Caused by:")[2].strip().splitlines() or [""]
     return visible(re.sub(r"^\s*(\d+: )?(wasm trap: )?", "", lines[-1])[:200])
 
 
 class _Code:
-    """The compiled modules. Their engine is theirs alone, since its epoch interrupts all of its guests."""
+    """The compiled guest and helper modules, on a private engine: an epoch tick interrupts a whole engine."""
 
     def __init__(self, module: bytes) -> None:
         config = wasmtime.Config()
         config.consume_fuel = config.epoch_interruption = True
         config.max_wasm_stack = STACK_BYTES
         config.parallel_compilation = False
-        # These would give a guest memory or waits that no budget counts.
+        # These features would let a guest allocate memory or block outside its budgets.
         config.wasm_threads = config.wasm_memory64 = config.wasm_gc = config.wasm_exceptions = False
         config.gc_support = config.wasm_stack_switching = False
         self.engine = wasmtime.Engine(config)
-        if not module.startswith(b"\0asm"):  # wasmtime would read it as text.
+        if not module.startswith(b"\0asm"):  # wasmtime would parse other input as WAT text.
             raise ModuleRefused("the module is not WebAssembly")
         try:
             self.guest = wasmtime.Module(self.engine, module)
@@ -217,7 +220,7 @@ class _Code:
 
 
 class _Printed:
-    """What a guest has written to its standard output and error. What exceeds the budget is dropped."""
+    """Buffers a guest's stdout and stderr. Output beyond the log budget is dropped."""
 
     def __init__(self, budget: int) -> None:
         self._budget, self._text, self._dropped = budget, bytearray(), 0
@@ -240,11 +243,11 @@ class _Printed:
 
 
 class _Unwind(Exception):
-    """Leaves the guest's code from within a call to the host."""
+    """Raised in a host function to unwind the stack out of the guest's code."""
 
 
 class _Instance:
-    """One life of a guest, from its start to its first failure. Raises GuestFailed."""
+    """One instance of a guest, used from its start until its first failure. Raises GuestFailed."""
 
     def __init__(self, code: _Code, budgets: Budgets, environment: dict[str, str], printed: _Printed) -> None:
         self._code, self._budgets, self._printed = code, budgets, printed
@@ -258,7 +261,7 @@ class _Instance:
         self._refills: Iterator[int] = iter(())
         self._filled = self._cheap_fuel = 0
         self._cheap = True
-        """Whether the records so far were so cheap that STRIDE of them fit into half the fuel of one."""
+        """True while the records so far were so cheap that STRIDE of them need half a record's fuel."""
         self._store = store = wasmtime.Store(code.engine)
         store.set_fuel(START_FUEL)
         store.set_epoch_deadline(1)
@@ -277,7 +280,7 @@ class _Instance:
             raise
 
     def run(self, batch: abi.InputBatch, extra_fuel: int) -> bytes:
-        """The outputs as the adapter has collected them."""
+        """Runs the guest on one batch. Returns the raw outputs that the Wasm adapter has collected."""
 
         def fuel_for(size: int) -> int:
             return min(self._budgets.fuel * (1 + size // 1024) + extra_fuel, 2**63 - 1)
@@ -292,13 +295,13 @@ class _Instance:
         start = abi.STATE.size + len(batch.data)
         end = min(start + self._budgets.output_bytes, 2**32 - 1)
         if (pages := -(-end // _PAGE) - self._own.size(self._store)) > 0:
-            self._limit(-1)  # The store has one limit for all memories, and the guest is waiting.
+            self._limit(-1)  # Lift the limit, which all memories share. The guest is blocked meanwhile.
             self._own.grow(self._store, pages)
             self._limit(self._budgets.memory_bytes)
         own = self._view(self._own)
         abi.STATE.pack_into(own, 0, abi.STATE.size, start, 0, start, end, 0, stride)
         own[abi.STATE.size : start] = batch.data
-        self._filled = fuel_for(max(sizes))  # Before its first record, a guest makes room for the largest.
+        self._filled = fuel_for(max(sizes))  # The guest first allocates for the largest record.
         self._store.set_fuel(self._filled)
         self._batches.put(batch)
         self._wait()
@@ -325,7 +328,7 @@ class _Instance:
         self._thread.join()
 
     def _wait(self) -> None:
-        """Until the guest asks for a batch."""
+        """Blocks until the guest asks for the next batch. Raises GuestFailed if it fails or times out."""
         try:
             failure = self._turns.get(timeout=self._budgets.seconds)
         except Empty:
@@ -338,14 +341,14 @@ class _Instance:
             raise failure
 
     def _limit(self, memory_bytes: int) -> None:
-        # One table is the forwarder's, and one memory the adapter's.
+        # The limits include the forwarder's table and the adapter's memory.
         self._store.set_limits(memory_bytes, TABLE_ELEMENTS, tables=TABLES + 1, memories=2)
 
     def _view(self, memory: wasmtime.Memory) -> memoryview:
-        """Valid only until the memory grows or the store is closed."""
+        """Returns a view of a Wasm memory, valid only until the memory grows or the store is closed."""
         return memoryview(memory.get_buffer_ptr(self._store)).cast("B")
 
-    # What follows runs on the guest's thread.
+    # The methods below run on the guest's thread.
 
     def _live(self) -> None:
         failure = GuestFailed("exit", "has returned")
@@ -391,10 +394,10 @@ class _Instance:
         self._store.set_fuel(self._filled)
 
     def _checked(self, call: Callable[..., int]) -> Callable[..., int]:
-        """`call` gets the guest's memory and unsigned numbers, and uses `struct`, which checks pointers."""
+        """Wraps a host function, passing it the guest's memory and unsigned ints. A bad pointer traps."""
 
         def checked(caller: Caller, *numbers: int) -> int:
-            memory = caller["memory"]  # A start section calls before the instance has given its exports.
+            memory = caller["memory"]  # A Wasm start section runs before the instance's exports exist.
             assert isinstance(memory, wasmtime.Memory)
             self._memory = memory
             if self._stopped.is_set():
@@ -418,7 +421,7 @@ class _Instance:
             return GuestFailed("memory", f"exceeded its stack of {STACK_BYTES >> 10} KiB")
         if self._printed.tells_of_no_memory() or cause.startswith("memory minimum size"):
             return GuestFailed("memory", f"exceeded its memory budget of {_size(budget)}")
-        if used > max(budget * 3 // 4, self._used_before):  # Memory never shrinks, so only growth tells.
+        if used > max(budget * 3 // 4, self._used_before):  # Memory never shrinks, so require growth too.
             return GuestFailed("memory", f"failed with {_size(used)} of its memory budget in use: {cause}")
         if code == TrapCode.OUT_OF_FUEL:
             return GuestFailed("fuel", "ran out of fuel")
@@ -457,7 +460,7 @@ class _Instance:
         return 0
 
     def _sleep(self, memory: memoryview, wishes: int, events: int, count: int, result: int) -> int:
-        """The runtimes of some languages pause briefly. Nothing but a clock can be waited for."""
+        """Implements WASI's `poll_oneoff` for timers only, because some language runtimes sleep briefly."""
         if not 0 < count <= _MOST_ENTRIES:
             return _INVALID
         waits = [struct.unpack_from("<QB15xQ8xH", memory, wishes + 48 * index) for index in range(count)]

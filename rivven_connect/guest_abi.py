@@ -1,7 +1,7 @@
-"""Redpanda's transform ABI: the records that a guest reads and writes, and the adapter that serves them.
+"""Redpanda's transform ABI: the record formats of a Wasm guest, and the adapter that passes the records.
 
-A call from Wasm into Python costs as much as twenty records. So Python puts a whole batch into a memory
-that the guest cannot reach, and an adapter in Wasm copies single records between that memory and the guest's.
+A call from Wasm into Python costs as much as twenty records. So Python puts a whole batch into a memory that
+the guest cannot reach, and an adapter in Wasm copies single records between that memory and the guest's.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ FORWARDER = """(module
     (call_indirect (type $write) (local.get 0) (local.get 1) (local.get 2) (local.get 3) (i32.const 1))))"""
 
 STATE = struct.Struct("<7I")
-"""The start of the adapter's memory: where the next input is, where the inputs end, how many were read, where
-the next output goes, where the room for outputs ends, whether an output has not fitted, and after how many
-inputs the adapter calls `refuel`."""
+"""The header of the adapter's memory: the next input's position, the inputs' end, the number of inputs read,
+the next output's position, the output buffer's end, an overflow flag, and the inputs per `refuel` call.
+"""
 _INPUT = struct.Struct("<Iqq")
-"""Before each input: its size, timestamp and offset."""
+"""The header before each input record: its size, timestamp and offset."""
 _OUTPUT = struct.Struct("<3I")
-"""Before each output: how many inputs were read, the size of its options, and its own size."""
+"""The header before each output record: the inputs read so far, the size of its options, and its size."""
 
 # The engine checks every pointer of the guest, and traps for one outside its memory.
 ADAPTER = """(module
@@ -84,7 +84,7 @@ ADAPTER = """(module
     (local.get $size)))"""
 
 HEADER_FORMATS = ("<q", "<i", "<i", "<h", "<i", "<q", "<q", "<q", "<h", "<i")
-"""What the ten pointers of `read_batch_header` point at."""
+"""The `struct` formats of the values that the ten pointers of `read_batch_header` point to."""
 
 
 class GuestInput(NamedTuple):
@@ -96,7 +96,7 @@ class GuestInput(NamedTuple):
 
 
 class Output(NamedTuple):
-    """`source` is the index of the input that the guest had read last, whose timestamp the output has."""
+    """A record that a guest wrote. `source` indexes the input read last, whose timestamp it inherits."""
 
     topic: str
     key: bytes | None
@@ -107,7 +107,7 @@ class Output(NamedTuple):
 
 
 class InputBatch(NamedTuple):
-    """`data` is for the adapter's memory; `header` and the largest size answer `read_batch_header`."""
+    """An encoded batch. `data` goes into the adapter's memory; `read_batch_header` serves the rest."""
 
     data: bytes
     header: tuple[int, ...]
@@ -115,7 +115,7 @@ class InputBatch(NamedTuple):
 
 
 class BadOutput(Exception):
-    """`topic` is set if the fault is a topic that the transform does not have."""
+    """A guest wrote an invalid record. `topic` is set if it named a topic that is not one of its outputs."""
 
     def __init__(self, source: int, topic: bytes | None = None, *, too_many: bool = False) -> None:
         self.source, self.topic, self.too_many = source, topic, too_many
@@ -156,7 +156,7 @@ def _field(data: bytes, at: int, end: int) -> tuple[bytes | None, int]:
 
 
 def outputs(data: bytes, records: Sequence[GuestInput], topics: Sequence[str], most: int) -> list[Output]:
-    """What the adapter has collected, with at most `most` records and headers. Raises BadOutput."""
+    """Decodes the adapter's output buffer, allowing `most` records and headers in all. Raises BadOutput."""
     by_name = {topic.encode(): topic for topic in topics}
     found, at, source, new = [], 0, 0, tuple.__new__
     try:

@@ -1,6 +1,6 @@
-"""The `MaskField` transforms of a source, on the broker's engine for rules.
+"""Applies a source's `MaskField` transforms, using the broker's engine for data rules.
 
-The engine says which columns are selected and what replaces a text. Values are masked before they are
+The engine decides which columns are masked and what replaces their text. Values are masked before they are
 encoded, because a pattern such as `{last4}` means nothing in the base64 of a number.
 """
 
@@ -27,11 +27,11 @@ _KEY_BYTES_MIN = 32
 
 
 class Unwritable(Exception):
-    """A table or a change cannot become records. The message is one line, and holds no value."""
+    """A table or change cannot be converted to records. The message is one line, and quotes no value."""
 
 
 class Masking:
-    """Raises ValueError for transforms that are wrong. Only one thread may use it."""
+    """The masks of one source. Not thread-safe. Creating it raises ValueError for invalid transforms."""
 
     def __init__(self, transforms: Sequence[Mapping[str, Any]]) -> None:
         masks = [_mask(f"transforms.{place}", each) for place, each in enumerate(transforms)]
@@ -44,7 +44,7 @@ class Masking:
         self._keys = _Masks([mask for mask in masks if mask.key != "clear"], self._token_key)
 
     def unknown_fields(self, columns: Iterable[str]) -> list[str]:
-        """The fields that name none of these columns. A pointer counts by its first step."""
+        """Returns the masked fields that match no column. A JSON pointer matches by its first step."""
         names = set(columns)
         steps = {"*", *map(_step, names)}
         return [
@@ -54,7 +54,7 @@ class Masking:
         ]
 
     def in_value(self, table: str, column: str, form: ValueForm) -> Convert:
-        """Converts a column's texts for `before` and `after`."""
+        """Returns the function that converts and masks a column's values in `before` and `after`."""
         spot = self._values.spot(column)
         for field in self._fields:
             if (
@@ -68,7 +68,7 @@ class Masking:
         return self._values.converter(spot, form)
 
     def in_key(self, table: str, column: str, form: ValueForm) -> Convert:
-        """What a mask would change becomes a token in a key, or compaction would merge different rows."""
+        """Returns a key column's converter. Masked values become tokens, or compaction would merge rows."""
         spot = self._keys.spot(column)
         masked = self._keys.converter(spot, form)
         if masked is form.convert:
@@ -103,7 +103,7 @@ class _Masks:
         return self._root.field((column,), ())
 
     def converter(self, spot: Spot, form: ValueForm) -> Convert:
-        """It is the form's own if no mask can change a value."""
+        """Returns the masking converter for a column, or `form.convert` itself if no mask can apply."""
         mask, inspector = spot.mask, self._inspector
         if form.item is not None:
             item = self.converter(spot.item(), form.item)
@@ -129,8 +129,8 @@ class _Masks:
         return text if masked is None else masked.decode(errors="replace")
 
     def _document(self, spot: Spot, form: ValueForm, text: str) -> str:
-        """Names and pointers reach into JSON. What the engine cannot walk is masked as a whole."""
-        if spot.mask:  # Names of members can be data too, so none stays.
+        """Masks the selected fields of a JSON value. A document that cannot be parsed is masked whole."""
+        if spot.mask:  # Member names can be sensitive too, so mask the document as one text.
             return orjson.dumps(self._text(spot.mask.text, text)).decode()
         document = form.convert(text).encode()
         lone = not document.lstrip().startswith((b"{", b"["))
@@ -144,7 +144,7 @@ class _Masks:
 
 
 def pointer_to(column: str) -> str:
-    """The field that selects this column, and no member of a document."""
+    """Returns the JSON pointer that selects this column only, and no same-named member of a document."""
     return f"/{_step(column)}"
 
 
@@ -153,7 +153,7 @@ def _step(column: str) -> str:
 
 
 def _has(form: ValueForm, steps: list[str]) -> bool:
-    """Whether a pointer can lead into such a value. A column of texts need not hold JSON."""
+    """Whether a JSON pointer's `steps` can reach into this type. False for text, which may not be JSON."""
     if steps and form.item is not None:
         return (steps[0] == "*" or steps[0].isdigit()) and _has(form.item, steps[1:])
     return not steps or form.content == "document"
@@ -184,7 +184,7 @@ def _mask(where: str, transform: Mapping[str, Any]) -> MaskField:
 
 
 def token_keys(transforms: Sequence[Mapping[str, Any]]) -> list[SecretReference]:
-    """The secret from which a source makes tokens, if it has one. Raises ValueError."""
+    """Returns a list of the source's `token_key`, if it has one. Raises ValueError if it has several."""
     written = {str(each["config"][_TOKEN_KEY]) for each in transforms if _TOKEN_KEY in each["config"]}
     if len(written) > 1:
         raise ValueError("a source has only one; token_domain keeps tokens apart")

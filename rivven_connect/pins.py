@@ -1,4 +1,4 @@
-"""What a runner believes: only what the key in its file has signed, and nothing older than it has seen."""
+"""A runner's trust: it runs only deployments signed by its pinned key or a successor, and refuses replays."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from rivven_keys.wasm_signatures import (
 
 
 class GuestClaims(Struct, frozen=True):
-    """A module with its topics and budgets."""
+    """The signed claims about a Wasm module: its identity, its topics and its budgets."""
 
     module: str
     version: int
@@ -39,7 +39,7 @@ class GuestClaims(Struct, frozen=True):
 
 
 class SignedDeployment(GuestClaims, frozen=True):
-    """The claims of a deployment that a runner goes by."""
+    """The signed claims of a transform's deployment, which tell the runner what to run and how."""
 
     cluster_id: str
     tenant: str
@@ -48,30 +48,30 @@ class SignedDeployment(GuestClaims, frozen=True):
     dead_letter: str | None
     on_error: Literal["stop", "dead_letter"]
     start: Literal["earliest", "latest", "earliest-v2", "latest-v2"]
-    """The suffix makes older runners refuse a deployment whose further claims they would ignore."""
+    """Where a new group starts. `-v2` makes older runners refuse claims that they would otherwise ignore."""
     deployer: str
     group: str
     transactional_id_prefix: str
     partitioner: Literal["crc32", "murmur2"] = "crc32"
     input_id: str = ""
     start_offsets: list[int] = []
-    """Where the partitions of the topic with `input_id` ended at a deployment with `--start latest`."""
+    """The end offsets of the input topic (`input_id`) when it was deployed with `--start latest`."""
     previous: GuestClaims | None = None
-    """The last deployment that worked, while this one has a dead-letter topic and has never succeeded."""
+    """The last working deployment. Set only while this one has a dead-letter topic and has not succeeded."""
 
 
 class _RunnerState(Struct):
     runner: str
     serials: dict[str, int] = {}
-    """The highest of each transform, by `CLUSTER/NAMESPACE/NAME`."""
+    """The highest serial number seen for each transform, by `CLUSTER/NAMESPACE/NAME`."""
     successions: list[str] = []
 
 
 class Pins:
-    """Threads share it. Runners may share a directory, because each locks a file of its own there."""
+    """A runner's trusted keys and serial numbers. Thread-safe. Each runner locks its own state file."""
 
     def __init__(self, trust: TransformTrust, realm: str) -> None:
-        """`realm` is that of the login, and counts unless the file names one. Raises ConfigError."""
+        """`realm` is the login's realm, used unless `trust.namespace` is set. Raises ConfigError."""
         self._cluster_id = trust.cluster_id
         self._realm = realm if trust.namespace is None else trust.namespace
         self._lock = threading.Lock()
@@ -91,10 +91,10 @@ class Pins:
         except (OSError, KeyFileRefused, msgspec.DecodeError) as error:
             raise ConfigError.of("transforms.state_dir", f"{self.path}: {error}") from None
         self.runner = self._known.runner
-        """It outlasts a restart, so that the new process fences the old one and ends its transaction."""
+        """The runner's id. It survives restarts, so a new process fences the old one's transaction."""
 
     def learn(self, successions: list[str]) -> None:
-        """Keep those that lead on from a known key. The cluster may forget them before the pin is renewed."""
+        """Stores the key successions that chain from a trusted key, since the cluster may forget them."""
         with self._lock:
             for statement in successions:
                 if len(follow(keys := self._keys(), [statement])) > len(keys):
@@ -105,7 +105,7 @@ class Pins:
         return serial < self._known.serials.get(self._place(name), 0)
 
     def deployment(self, name: str, serial: int, statement: str) -> SignedDeployment:
-        """Raises SignatureRefused, and OSError if the serial number cannot be stored."""
+        """Verifies a deployment and stores its serial number. Raises SignatureRefused or OSError."""
         with self._lock:
             try:
                 found = msgspec.convert(
@@ -124,7 +124,7 @@ class Pins:
             return found
 
     def code(self, deployment: GuestClaims, data: bytes) -> bytes:
-        """What may be compiled. Raises SignatureRefused."""
+        """Verifies a module's signature and digest, and returns its Wasm code. Raises SignatureRefused."""
         module = verify_module(data, self._keys(), self._cluster_id, self._realm)
         if module.sha256 != deployment.sha256:
             raise SignatureRefused("the module is not the one that was deployed")
@@ -145,7 +145,7 @@ class Pins:
 
 
 def _free_file(directory: Path) -> Path:
-    """The lock lasts as long as the process."""
+    """Locks the first unused state file in `directory` until the process ends, and returns its path."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     check_directory_of(str(directory / "runner"))
     for number in itertools.count():

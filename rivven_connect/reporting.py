@@ -17,26 +17,26 @@ from rivven_connect.children import Message
 
 REPORT_S: Final = 2.0
 HUNG_S: Final = 15.0
-"""A process that has said nothing for so long counts as silent."""
+"""A source's process that has sent no message for this long is reported as `silent`."""
 LAG_VALID_S: Final = 60.0
-"""Longer than the pause between two starts of a stopped source, each of which measures once."""
+"""How long a lag measurement is reported. It exceeds the restart backoff, since each start measures once."""
 
 _REFUSED_S, _NOT_ALLOWED_S = 10.0, 120.0
-"""The pauses after a refusal. A denial or a failed login is an audit event, so it is repeated seldom."""
+"""The pauses after a refused report, and after a denial or failed login, which each cause an audit event."""
 _ENDS_MAX: Final = 1_000
 
 _log = get_logger("rivven.connect")
 
 
 class SourceView:
-    """What the runner knows of a source. One thread tells it, and another asks for `report`."""
+    """The runner's view of a source's state. One thread updates it, and another calls `report`."""
 
     def __init__(self) -> None:
         self._status: Message = {"state": "starting"}
         self._heard: float | None = None
         self._lag: tuple[float, Message] = (0, {})
         self._ends: list[tuple[int, float]] = []
-        """Ends of the log that the slot has not reached, with the time at which each was first seen."""
+        """The WAL end positions that the slot has not yet confirmed, each with the time it was first seen."""
 
     def started(self, now: float) -> None:
         self._heard = now
@@ -46,7 +46,7 @@ class SourceView:
 
     def hear(self, message: Message, now: float) -> None:
         self._heard = now
-        # A source that is tried again stays stopped, with its reason, until it gets further.
+        # A restarted source keeps its `stopped` state and reason until it gets past `starting`.
         status = message.get("status")
         if status and (self._status["state"], status["state"]) != ("stopped", "starting"):
             self._status = status
@@ -65,7 +65,7 @@ class SourceView:
 
 
 class SourceReporter(threading.Thread):
-    """No failure to report affects the source."""
+    """A thread that sends a source's state to the broker. A failure to report does not affect the source."""
 
     def __init__(self, name: str, profile: Profile, view: SourceView, stop: threading.Event) -> None:
         super().__init__(name=name)
@@ -81,7 +81,7 @@ class SourceReporter(threading.Thread):
             self._send({"state": "ended", "reason": "its runner was stopped"})
 
     def _send(self, report: Message) -> float:
-        """Returns the pause before the next report."""
+        """Sends one report to the broker. Returns the pause before the next report, in seconds."""
         try:
             self._admin.report_source(self.name, report | {"runner": self._runner})
         except ClientFailed as failure:

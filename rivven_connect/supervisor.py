@@ -1,4 +1,4 @@
-"""The runner: a thread looks after each child process, so that one that fails never stops the others."""
+"""The runner's main loop. A thread supervises each child process, so one failure never stops the others."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = get_logger("rivven.connect")
 
 
 def supervise(config: ConnectConfig, profile: Profile) -> None:
-    """Returns after SIGTERM or Ctrl-C, when all children have ended."""
+    """Runs all configured sources and transforms. Returns after SIGTERM or Ctrl-C, once all have ended."""
     logging = msgspec.structs.asdict(config.logging)
     stop = threading.Event()
     threads = []
@@ -41,7 +41,7 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
         thread.start()
     _log.info("the runner has started")
     for thread in threads:
-        while thread.is_alive():  # A signal that another thread receives does not end a wait.
+        while thread.is_alive():  # Poll: a signal delivered to another thread does not interrupt `join`.
             thread.join(0.2)
     _log.info("the runner has stopped")
     log.close()

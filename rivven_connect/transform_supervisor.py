@@ -1,4 +1,4 @@
-"""Runs what the cluster assigns, and reports on it. The cluster decides between a rollback and a stop."""
+"""Runs the transforms that the cluster assigns, and reports their state. The cluster decides on rollbacks."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from rivven_keys.wasm_signatures import SignatureRefused
 
 POLL_S: Final = 1.0
 WITHDRAWN_S: Final = 2.0
-"""How long a transform that is no longer assigned may take to end. Its module may be revoked."""
+"""How long an unassigned transform may take to stop. It is short, as its module may have been revoked."""
 FAULTS_MAX: Final = 3
-"""After so many crashes or refused signatures in a row, a deployment has failed."""
+"""A deployment fails after this many consecutive crashes or refused signatures."""
 UNSENT_MAX: Final = 200
-"""The log lines, and the reports, that wait for the broker. Older ones are dropped."""
+"""The most log lines, and the most reports, that are queued for the broker. Older ones are dropped."""
 
 _OF_THE_NETWORK: Final = (
     "bootstrap.servers",
@@ -34,7 +34,7 @@ _OF_THE_NETWORK: Final = (
     "ssl.crl.",
     "ssl.endpoint.",
 )
-"""The settings that a transform shares with its runner. None of them says who the runner is."""
+"""The connection settings that a transform inherits from its runner. None of them is a credential."""
 _FROM_OUTSIDE: Final = (0, -signal.SIGKILL, -signal.SIGTERM)
 
 _log = get_logger("rivven.connect")
@@ -44,7 +44,7 @@ class TransformRunner:
     def __init__(
         self, trust: TransformTrust, profile: Profile, logging: Message, stop: threading.Event
     ) -> None:
-        """Raises ConfigError and ClientFailed."""
+        """Loads the runner's pinned key and its state. Raises ConfigError or ClientFailed."""
         self.trust, self.logging, self.stop = trust, logging, stop
         self.admin = Admin(given=profile, timeout_s=5)
         self.admin.api  # noqa: B018 - a missing admin.url is refused at the start
@@ -59,7 +59,7 @@ class TransformRunner:
                     complaints = self._follow(self.admin.transform_assignments(self.pins.runner))
                 except ClientFailed as failure:
                     complaints = {f"the runner cannot ask for its transforms: {failure.reason}"}
-                    if isinstance(failure, NotAllowed):  # It would hear of no revocation.
+                    if isinstance(failure, NotAllowed):  # Stop all: the runner would miss revocations.
                         self._follow([])
                 for complaint in complaints - self._complaints:
                     _log.error(complaint)
@@ -88,13 +88,13 @@ class TransformRunner:
                 self._keepers[name] = TransformSupervisor(self, item)
                 self._keepers[name].start()
             elif old.serial != item["serial"]:
-                old.withdrawn.set()  # Its successor has the same transactional id, and waits for its end.
+                old.withdrawn.set()  # The new version shares the transactional id, so it waits.
             else:
                 old.statement = item["statement"]
         return complaints
 
     def login(self, deployment: SignedDeployment) -> Message:
-        """The profile of a child, which acts as the deployer. Raises ClientFailed."""
+        """Returns the client profile with which a child logs in as the deployer. Raises ClientFailed."""
         own = self.admin.connection.profile.settings
         settings = {key: value for key, value in own.items() if key.startswith(_OF_THE_NETWORK)}
         settings["bootstrap.servers"] = self.trust.servers or own["bootstrap.servers"]
@@ -112,7 +112,7 @@ class TransformRunner:
 
 
 class TransformSupervisor(threading.Thread):
-    """Looks after one serial number of one transform."""
+    """A thread that runs, restarts and reports on one deployment (serial number) of one transform."""
 
     def __init__(self, runner: TransformRunner, item: Message) -> None:
         super().__init__(name=item["name"])
@@ -131,7 +131,7 @@ class TransformSupervisor(threading.Thread):
         while not self.withdrawn.is_set() and not self.failed:
             try:
                 self._run_child(self._verified())
-            except SignatureRefused as refused:  # A node may not have heard of a rotation yet.
+            except SignatureRefused as refused:  # A broker may not know of a key rotation yet.
                 self._fault("signature", str(refused))
             except (ClientFailed, OSError) as error:
                 word = "rights" if isinstance(error, NotAllowed) else "start"
@@ -140,7 +140,7 @@ class TransformSupervisor(threading.Thread):
             self.withdrawn.wait(0 if self.failed else pauses.next())
         while not self._send() and not self.withdrawn.wait(POLL_S):
             pass
-        self.withdrawn.wait(PAUSE_S_MAX)  # If the cluster still assigns it then, another keeper tries again.
+        self.withdrawn.wait(PAUSE_S_MAX)  # If it is still assigned afterwards, a new thread tries again.
 
     def _verified(self) -> SignedDeployment:
         admin, pins = self._runner.admin, self._runner.pins
@@ -172,7 +172,7 @@ class TransformSupervisor(threading.Thread):
                     if message.get("login_refused"):
                         with suppress(ClientFailed):  # The child asks again.
                             child.tell({"profile": runner.login(deployment)})
-                # A report cannot wait: only a deployment that is known to work is rolled back to.
+                # Send reports at once: a rollback can only target a deployment that is known to have worked.
                 if (self._reports and heard) or time.monotonic() > send_at:
                     heard = self._send()
                     send_at = time.monotonic() + POLL_S / 2
@@ -212,7 +212,7 @@ class TransformSupervisor(threading.Thread):
         self._reports.append(message)
 
     def _send(self) -> bool:
-        """Whether all is sent. The rest waits for the next call."""
+        """Sends the queued log lines and reports. Returns False if some remain for the next call."""
         admin = self._runner.admin
         about = self.name, self.serial, self._runner.pins.runner
         try:
@@ -222,7 +222,7 @@ class TransformSupervisor(threading.Thread):
                 self._lines.clear()
             while self._reports:
                 told = self._reports[0]
-                with suppress(Refused):  # It would be refused again, for example after a deletion.
+                with suppress(Refused):  # Drop a refused report, as after a deletion: a retry would fail too.
                     more = {key: told[key] for key in ("partition", "offset", "regression") if key in told}
                     admin.report_transform(*about, told["event"], told.get("word", ""), **more)
                 self._reports.popleft()

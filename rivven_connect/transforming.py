@@ -1,6 +1,6 @@
-"""One deployment at work: input, output and offsets are one transaction.
+"""Runs one deployment of a transform, committing its output and input offsets in one transaction.
 
-After any failure of a client both are made anew, so the committed offsets alone say where to go on.
+After any client failure, consumer and producer are recreated and resume from the committed offsets.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from rivven_connect.guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFail
 from rivven_connect.pins import GuestClaims, SignedDeployment
 
 WATCHDOG_MARGIN_S: Final = 10
-"""The guest's own budget of time comes first, because it can name the record."""
+"""How long the watchdog waits beyond the guest's time budget, whose error can name the failing record."""
 RETRY_S_MAX: Final = 5.0
 RECORDS_MAX: Final = 2 * BATCH
 QUICK_S: Final = 5.0
-"""After a transaction that took less, the next may have twice as many records."""
+"""If a full transaction took less than this, the next may have twice as many records."""
 SETTLED_S: Final = 3.0
-"""After trouble, a transform without records counts as running once it has been in its group for so long."""
+"""After an error, an idle transform counts as running again once it has been in its group for this long."""
 INPUT_CHECK_S: Final = 2.0
-"""How often a transform without records asks whether its input was created anew."""
+"""How often an idle transform checks whether its input topic was deleted and recreated."""
 
 _PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
 _READING: Final = {
@@ -67,7 +67,7 @@ Records = list[Record[bytes]]
 
 
 class _Fault(Exception):
-    """`word` is the reason as the broker lists it. `index` is that of the record in hand, if it is known."""
+    """Records failed. `word` is the reason code for the broker; `index` is the failing record's, if known."""
 
     def __init__(self, word: str, text: str, index: int | None = None) -> None:
         super().__init__(text)
@@ -81,16 +81,16 @@ class _OutputRefused(_Fault):
 
 
 class _Final(Exception):
-    """The same deployment would fail again. The argument is the report."""
+    """A permanent failure: the deployment would fail again. The argument is the report for the broker."""
 
 
 class _ReadAgain(Exception):
-    """The clients must be made anew at once, because the mark has changed."""
+    """The clients must be recreated at once, because the marker for withheld records has changed."""
 
 
 @contextmanager
 def _watchdog(seconds: float) -> Iterator[None]:
-    """SIGALRM has no handler, so the kernel ends the process whatever it is stuck in."""
+    """Kills the process if the block exceeds `seconds`. SIGALRM has no handler, so this works in any hang."""
     signal.setitimer(signal.ITIMER_REAL, seconds)
     try:
         yield
@@ -110,7 +110,7 @@ def _guarded(guest: Guest, claims: GuestClaims, inputs: list[Input]) -> list[Out
 
 
 def run_transform(order: Message, stop: threading.Event, say: Callable[[Message], None]) -> None:
-    """Says `logs`, and reports: an `event` with a `word` and a `text`."""
+    """Runs a transform until `stop`. `say` gets `logs`, and reports: an `event` with a `word` and `text`."""
     job = msgspec.convert(order["deployment"], SignedDeployment)
     try:
         guest = _compiled(job, order.pop("code"), order["compile_s"])
@@ -134,16 +134,16 @@ class TransformLoop:
         self._job, self._guest, self._order, self._stop, self._say = job, guest, order, stop, say
         self._state = ""
         self._worked = False
-        """Whether a record has succeeded. A dead letter is no success."""
+        """Whether any record was transformed and committed. A dead letter does not count."""
         self._previous: Guest | None = None
         self._first_input_id = job.input_id
         self._size = RECORDS_MAX
-        """The records of one transaction. Under a quota, too many would outlast its timeout at every try."""
+        """The most records per transaction. It adapts, or under a quota every attempt could time out."""
         self._joined_at: float | None = None
         self._mark = os.urandom(8).hex()
-        """What the broker puts in the place of a withheld record. Whoever describes the group sees it."""
+        """The marker that the broker substitutes for a withheld record. DescribeGroups reveals it."""
         self._doubted: dict[int, int] = {}
-        """For each partition, the offset of the last record that had the mark."""
+        """By partition, the offset of the last record that carried the withheld marker."""
         self._group: Any = None
         self._offsets: dict[int, int] = {}
         self._refusal: ClientFailed | None = None
@@ -168,7 +168,7 @@ class TransformLoop:
             self._say({"event": event, **why})
 
     def _serve(self, login: Message) -> None:
-        """Work until the stop, or until the runner has sent another credential."""
+        """Processes records until the transform is stopped, or the runner sends a new credential."""
         job, profile = self._job, Profile(**login)
         self._joined_at = None
         self._connection = Connection(profile, program="rivven-transform")
@@ -181,12 +181,12 @@ class TransformLoop:
             clients.callback(self._sender.close)
             self._steps = ProducerTransactions(self._sender, self._sender.turn)
             clients.callback(self._steps.finish)
-            self._commit([], [])  # This fences an earlier process, and ends the transaction that it has left.
+            self._commit([], [])  # An empty transaction fences an earlier process and ends its open one.
             self._input_id = self._ask_input_id()
             self._first_input_id = self._first_input_id or self._input_id
             if job.start.startswith("latest") and self._input_id == self._first_input_id:
                 _commit_start(job, self._connection)
-            # A process whose token has ended cannot leave the group. Its successor takes its place at once.
+            # Static membership: a process with an expired token cannot leave, but is replaced at once.
             member = {"client.id": MARKED_READER + self._mark, "group.instance.id": self._order["runner"]}
             settings = _READING | member
             reading = BatchReading(
@@ -204,9 +204,9 @@ class TransformLoop:
                 if (first := reading.take()) is not None:
                     value: Any = first.value()
                     records = reading.batch(Record(first, value), self._size, None)
-                    # Nothing polls until these are committed, so the broker refuses them after a rebalance.
+                    # No poll happens before the commit, so after a rebalance the broker refuses the offsets.
                     self._group = reading.client.consumer_group_metadata()
-                    if not reading.client.memberid():  # Brokers do not check a commit without a member.
+                    if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
                         raise Unavailable("the runner has lost its place in the group", FailureKind.BUSY)
                     self._work(records)
                 elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
@@ -230,7 +230,7 @@ class TransformLoop:
         return UUID(int=(high % 2**64) << 64 | low % 2**64).hex
 
     def _check_input(self) -> None:
-        """librdkafka would keep its position in a new topic of the same name. A new consumer does not."""
+        """Raises Unavailable if the input topic was recreated, where librdkafka would keep its position."""
         if self._ask_input_id() != self._input_id:
             text = f"its input {self._job.input} was created anew, and will be read from its beginning"
             raise Unavailable(text, FailureKind.BUSY)
@@ -239,7 +239,7 @@ class TransformLoop:
         self._joined_at = time.monotonic()
 
     def _work(self, records: Records) -> None:
-        """Records that fail together are tried in smaller parts, in order, until the bad one stands alone."""
+        """Transforms and commits records. A failing batch is split, in order, to isolate the bad record."""
         parts, reported = [records], False
         while parts and not self._stop.is_set():
             if not (part := parts.pop()):
@@ -252,7 +252,8 @@ class TransformLoop:
                     report = self._give_up(part[0], fault)
                     self._say({"logs": [report["text"]]} if reported else {**report, "event": "dead_letter"})
                     reported = True
-                elif fault.index is None or fault.index >= len(part) - 1:  # A guest may read all at first.
+                # A guest may read all inputs first.
+                elif fault.index is None or fault.index >= len(part) - 1:
                     parts += part[len(part) // 2 :], part[: len(part) // 2]
                 else:
                     parts += part[fault.index + 1 :], [part[fault.index]], part[: fault.index]
@@ -285,9 +286,9 @@ class TransformLoop:
                 self._say({"logs": logs})
 
     def _give_up(self, record: Record[bytes], fault: _Fault) -> Message:
-        """Write a dead letter and return the report, or raise _Final or _ReadAgain."""
+        """Writes a bad record as a dead letter and returns the report, or raises _Final or _ReadAgain."""
         if fault.word == "withheld" and self._doubted.get(record.partition) != record.offset:
-            # A producer may have copied the mark, but no record holds one that was made after it.
+            # A producer may have forged the marker. Re-read with a new one, which no stored record can have.
             self._doubted[record.partition], self._mark = record.offset, os.urandom(8).hex()
             raise _ReadAgain
         job, place = self._job, {"partition": record.partition, "offset": record.offset}
@@ -309,8 +310,9 @@ class TransformLoop:
         return report
 
     def _is_regression(self, record: Record[bytes], fault: _Fault) -> bool:
-        """Whether no record has succeeded yet, and the previous deployment handles this one. What that
-        deployment writes and prints is dropped."""
+        """Whether no record has succeeded yet, and the previous deployment can process this one. That
+        deployment's outputs and logs are discarded.
+        """
         job, previous = self._job, self._job.previous
         if previous is None or not self._order.get("previous_code"):
             return False
@@ -349,7 +351,7 @@ class TransformLoop:
                 sender.turn(0.1)
             steps.seal(transaction)
             steps.prepare(transaction)
-            if records:  # Only now that the offsets are staged does this prove whose offsets they are.
+            if records:  # Check after staging the offsets, which ties them to this topic id.
                 self._check_input()
             steps.commit()
         except ClientFailed as failure:
@@ -364,7 +366,7 @@ class TransformLoop:
                 raise _Final({"word": "transaction", "text": failure.reason}) from None
             raise
         finally:
-            steps.leave(transaction, BlockOutcome.UNKNOWN)  # No consumer goes by it.
+            steps.leave(transaction, BlockOutcome.UNKNOWN)  # No consumer depends on this outcome.
         if len(records) == self._size and time.monotonic() - began < QUICK_S:
             self._size = min(2 * self._size, RECORDS_MAX)
 
@@ -372,7 +374,7 @@ class TransformLoop:
         return [TopicPartition(self._job.input, *place) for place in self._offsets.items()], self._group
 
     def _answered(self, error: Any, message: Any) -> None:
-        """Only a refusal of the record itself counts against the input. A full quota or a fence does not."""
+        """The delivery callback. Only a refused record counts against the input, not a quota or fencing."""
         if error is not None:
             failure = self._sender.failure(error, message.topic() or "", message)
             unsendable = isinstance(error, Refused) and error.kind is not FailureKind.NOT_FOUND
@@ -388,7 +390,7 @@ def _headers(record: Record[bytes]) -> list[tuple[str, bytes | None]] | None:
 
 
 def _commit_start(job: SignedDeployment, connection: Connection) -> None:
-    """Commit where a new group begins. A deployment from before cluster level 7 has no `start_offsets`."""
+    """Commits a new group's start offsets. Deployments from before cluster level 7 lack `start_offsets`."""
     consumer = connection.consumer({"group.id": job.group, "enable.auto.commit": False})
     try:
         ends = {(job.input, index): offset for index, offset in enumerate(job.start_offsets)}
@@ -397,7 +399,7 @@ def _commit_start(job: SignedDeployment, connection: Connection) -> None:
         if all(
             part.offset < 0 and not part.error for part in consumer.committed(parts, connection.timeout_s)
         ):
-            consumer.commit(offsets=parts, asynchronous=False)  # A group with a member refuses it.
+            consumer.commit(offsets=parts, asynchronous=False)  # Refused if the group has a member.
     except KafkaException as error:
         raise from_kafka_error(error.args[0], job.group) from None
     finally:

@@ -1,4 +1,4 @@
-"""`rivven connect --check`: tries what a runner needs, and changes neither a database nor the broker."""
+"""`rivven connect --check`: checks what a runner needs, without changing a database or the broker."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TrialLine(NamedTuple):
 
 
 def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[TrialLine]:
-    """The databases are tried even without a profile, or if the broker cannot be reached."""
+    """Yields the result of each check. Databases are checked even without a profile or a reachable broker."""
     broker = None
     try:
         if isinstance(admin, ProfileError):
@@ -81,7 +81,7 @@ def _try_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tupl
 
 
 def _learnt_successions(state: Path) -> list[str]:
-    """The cluster may have forgotten successions that a runner has stored."""
+    """Returns the key successions in the runners' state files, which the cluster may have forgotten."""
     found = []
     for file in sorted(state.glob("runner-*.json")):
         with suppress(OSError, DecodeError):

@@ -1,4 +1,4 @@
-"""One run of a source, from its stored position until something fails: checks, snapshots, then the stream."""
+"""One run of a PostgreSQL source, from its stored position to a failure: checks, snapshots, streaming."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from rivven_connect.postgres.values import Column
 from rivven_connect.postgres.writer import TableWriter
 
 COMMIT_S = 0.1
-"""For so long the database's transactions are gathered into one of the broker."""
+"""How long database transactions are gathered into one Kafka transaction."""
 
 SPLIT_S, SPLIT_CHANGES = 5, 50_000
-"""A transaction of the database, or a chunked snapshot, is split after so long or so many changes."""
+"""A database transaction or chunked snapshot is split into Kafka transactions of this duration or size."""
 
 IDLE_S = 2
-"""How often a source without changes stores and confirms how far the database's log has moved."""
+"""How often an idle source stores its WAL position and confirms it to the replication slot."""
 
 CATALOG_S = 10
-"""How often the tables and the publication are looked at. The stream says nothing of a dropped table."""
+"""How often the catalog is re-read for tables and the publication. The stream does not report DROP TABLE."""
 
 _KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _TYPE = b"kBCRTY"
 _OPERATIONS = dict(zip(b"IUD", "cud", strict=True))
 _BODY = 26
-"""Where a message of pgoutput goes on behind its kind, within one of the replication protocol."""
+"""The position of a pgoutput message's body, after its type byte, within a replication message."""
 
 _TRUNCATES_KEPT = 8
 
@@ -50,17 +50,17 @@ _log = get_logger("rivven.connect")
 
 
 class NewRunNeeded(Exception):
-    """The source begins another run at its stored position, although nothing has failed."""
+    """Restarts the source from its stored position, although nothing has failed."""
 
 
 class Capture:
-    """`replication` is the connection that holds the source's lock, and `catalog` an ordinary one."""
+    """One run of a source. `replication` holds its advisory lock; `catalog` is an ordinary connection."""
 
     _followed: FollowedTables
     _look: CatalogLook
-    """The latest look at the catalog."""
+    """The most recent reading of the database's catalog."""
     _due: CatalogLook | None
-    """The look that is judged when the stream reaches it."""
+    """The catalog reading to check for missed changes once the stream has reached its LSN."""
     _stream: ChangeStream
 
     def __init__(
@@ -87,35 +87,35 @@ class Capture:
         self._relations: dict[int, tuple[bytes, list[Column]]] = {}
         """The replica identity and the columns that the stream has last announced, by OID."""
         self._root: SourceTable | None = None
-        """The partitioned table that the stream has just announced. Its partition comes next."""
+        """The partitioned table of the last Relation message. The next such message names its partition."""
         self._writers: dict[int, TableWriter | None] = {}
         self._suspects: set[str] | None = None
-        """While it is set, only these changes are sent, and nothing is committed."""
+        """While refused changes are being retried: their ids. Only they are sent; nothing is committed."""
         self._in_snapshot = False
         self._uncommitted = self._stored = 0
         self._transaction: tuple[int, int, int] | None = None
-        """Of the transaction that is being read: where it commits, when, and its id."""
+        """The commit LSN, commit time and id of the database transaction that is being read."""
         self._seen = 0
         self._reached = 0
-        """How far the stream has come. At its start that may be before the stored position."""
+        """The LSN that the stream has reached. At first it may be before the stored position."""
         self._expected: tuple[int, int, int] | None = None
         self._last_commit: int | None = None
 
     def prepare(self) -> None:
-        """Make what is missing, and take the snapshots that are due."""
+        """Creates the missing topics, publication and slot, and takes the snapshots that are due."""
         self._resume()
         position = self._position
         followed = self._followed = FollowedTables(
             self._name, self._settings, self._transforms, self._catalog, position
         )
-        if position.tables:  # If the next look stops the source, the remedy must count as a change.
+        if position.tables:  # Commit now: if the checks stop the source, the fix must show as a change.
             self._commit()
         look = followed.look()
         for warning in look.found.warnings:
             _log.warning(warning)
         followed.choose(look.found)
         self._make_topics(look.found.topics)
-        # Before the slot is made, so that a run that finds it after a crash knows it for its own.
+        # Commit before creating the slot, so that a run after a crash recognises the slot as its own.
         self._commit()
         self._look = look = followed.publish(look)
         if look.found.topics.keys() != self._topics.keys():
@@ -156,7 +156,7 @@ class Capture:
     def _resume(self) -> None:
         origin = origin_of(self._replication, self._catalog, self._slot, self._publication)
         stored = check_origin(self._outbox.take_over(), origin, self._catalog, self._outbox.topic)
-        # The log's end is asked for after the fence, because the last run may have gone on until then.
+        # Read the WAL's end only after fencing, because the previous run may have advanced until then.
         if stored.lsn > lsn_of(self._replication.ask("IDENTIFY_SYSTEM")[0][2]):
             raise SourceStopped(_RESTORED)
         self._position = stored
@@ -172,7 +172,7 @@ class Capture:
         self._tables = {table.oid: table for table in look.found.tables}
 
     def _look_again(self) -> None:
-        if self._in_snapshot:  # A look could wait behind an ALTER TABLE that waits for our own snapshot.
+        if self._in_snapshot:  # The query could block behind an ALTER TABLE that waits for our snapshot.
             raise StreamEnded("a table was altered while a snapshot began")
         look = self._followed.look()
         if look.found.sets_tables or look.found.sets_options or look.found.topics != self._look.found.topics:
@@ -181,7 +181,7 @@ class Capture:
         self._due = self._due or look
 
     def _snapshot(self, tables: list[SourceTable], *, streaming: bool = False) -> None:
-        """While streaming, the changes up to the snapshot are sent first, so that none is skipped."""
+        """Snapshots `tables`. If `streaming`, first sends the changes up to the snapshot, to skip none."""
         for table in tables:
             self._check_fits(table)
         self._status.enter("snapshot")
@@ -205,7 +205,7 @@ class Capture:
 
     @contextmanager
     def _beside(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
-        """Keep the stream alive, which the caller leaves alone, and let migrations go first."""
+        """Keeps the unread stream alive during the block, and ends the snapshot if it blocks a migration."""
         done = Event()
 
         def beat() -> None:
@@ -214,7 +214,7 @@ class Capture:
                 snapshot.give_way(self._catalog)
 
         with ThreadPoolExecutor(1) as pool:
-            pool.submit(beat)  # If the connection is lost, the next read says so.
+            pool.submit(beat)  # A lost connection is reported by the next read.
             try:
                 yield
             finally:
@@ -222,7 +222,7 @@ class Capture:
 
     @contextmanager
     def _noting_refusals(self, where: str) -> Iterator[None]:
-        """Store which rows were refused, so that the next run does not send all rows before them again."""
+        """Stores the ids of refused rows, so that the next run tries them before resending all others."""
         try:
             yield
         except RowsRefused as refused:
@@ -253,7 +253,7 @@ class Capture:
             snapshot.rehearse(table, writer, position.suspects.pop(name))
         # Before a first snapshot, a topic whose name was chosen by hand may hold another source's rows.
         by_default = self._settings.topic_prefix is None and not matches(self._settings.topics, name)
-        new.stale = "its lost keys are being deleted"  # A chunk may commit this.
+        new.stale = "its lost keys are being deleted"  # A chunked snapshot may commit this state.
         try:
             if old.stale if old else by_default:
                 snapshot.sweep(table, writer, sent)
@@ -264,8 +264,8 @@ class Capture:
             _log.warning(f"{line}{writer.topics.rows}, and give the table a new label in `resnapshot`")
         new.stale = ""
         snapshot.copy(table, writer, progress, sent)
-        # A chunked first snapshot that starts again keeps its first place, so that rows which it has sent and
-        # which were deleted since still get their deletes.
+        # A restarted chunked first snapshot keeps its original LSN, so that rows which it has sent, and which
+        # were deleted since, still get their delete records.
         position.tables[name] = old if old and not old.stale else new
         position.tables[name].complete = True
         self._writers.pop(table.oid, None)
@@ -288,15 +288,15 @@ class Capture:
         self._stored = self._status.lsn = self._position.lsn
 
     def stream(self) -> None:
-        """Follow the slot. The database hears of a position only when the broker has committed it."""
+        """Streams changes from the slot. An LSN is confirmed only after the broker has committed it."""
         position = self._position
-        # A crash sets a slot back, and so does a restore of the server's files. Only after a crash does the
-        # stream bring the last transaction again, and no other up to the stored position.
+        # Both a crash and a restore of the server's files move a slot back. Only after a crash does the
+        # stream replay the last transaction read, and no other before the stored position, so check for that.
         self._reached = self._check_slot()
         if position.last is not None and position.last[0] >= self._reached:
             self._reached, self._expected = position.last[0], position.last
         self._stream = ChangeStream(self._replication, self._slot, self._publication, self._reached)
-        if self._check_slot() > self._reached:  # From here on nobody else can advance it.
+        if self._check_slot() > self._reached:  # The slot is in use now, so nobody else can advance it.
             raise StreamEnded("the slot has moved while the stream began")
         with self._noting_refusals(""):
             if "" in position.suspects:
@@ -322,7 +322,7 @@ class Capture:
         raise NewRunNeeded
 
     def _mend(self, look: CatalogLook) -> None:
-        """Take a new snapshot of each table whose topic may no longer give it."""
+        """Takes a new snapshot of each table whose topic may no longer match the table's rows."""
         self._due = None
         self._followed.find_gaps(look)
         if any(table.stale for table in self._position.tables.values()):
@@ -337,7 +337,7 @@ class Capture:
         return self._reached >= lsn and (self._transaction is None or not self._seen)
 
     def _step(self) -> bool:
-        """Take one message, and commit and confirm if that is due. Whether it has confirmed."""
+        """Handles one message, then commits and confirms the LSN if due. Returns whether it confirmed."""
         if self._stop.is_set():
             raise StopRequested
         message = self._stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
@@ -359,7 +359,7 @@ class Capture:
         return due or urgent or idle
 
     def _take(self, message: bytes) -> bool:
-        """Whether the database waits for an answer, as it does before it shuts down."""
+        """Handles a replication message. Returns True if the server wants a reply, as before a shutdown."""
         if message[0] == _KEEPALIVE:
             end, _, urgent = struct.unpack_from(">Qq?", message, 1)
             if self._transaction is None:
@@ -404,7 +404,7 @@ class Capture:
             self._position.lsn, self._position.changes = lsn, 0
 
     def _is_new(self) -> bool:
-        """Count a change. A transaction that was split comes again from its beginning."""
+        """Counts a change, and returns False if it was sent before. A split transaction is replayed whole."""
         self._seen += 1
         if self._seen <= self._position.changes or self._reached < self._position.lsn:
             return False
@@ -437,14 +437,14 @@ class Capture:
             self._followed.mark_stale(table.name, "a change lacks a column of its key")
 
     def _learn(self, oid: int, replica_identity: bytes, columns: list[Column]) -> None:
-        """Take up a table's columns as they were at this place of the stream. The catalog may be ahead."""
+        """Records a table's columns from a Relation message. The catalog may already show later ones."""
         root, self._root = self._root, None
         if (table := self._tables.get(oid)) is not None:
             self._relations[oid] = replica_identity, columns
             self._writers.pop(oid, None)
             self._root = table if table.partitioned else None
         elif root is not None and self._transaction is not None:
-            # The partition may be gone before the next look at the catalog.
+            # Remember the partition now, because it may be dropped before the catalog is next read.
             followed = self._position.tables[root.name]
             if self._transaction[0] >= followed.lsn and followed.leaves is not None:
                 followed.leaves.setdefault(oid, (0, []))
@@ -453,7 +453,7 @@ class Capture:
         try:
             table = self._catalog.table(known.name)
         except SourceStopped:
-            self._look_again()  # It knows whether a pattern has merely lost a table.
+            self._look_again()  # Restarts the run if the table has merely left a pattern.
             raise
         if (table.oid, table.columns) != (known.oid, known.columns):
             self._look_again()  # A masked column may have been renamed.

@@ -1,4 +1,4 @@
-"""Whether a source can follow its tables without harming the database. Nothing here changes the database."""
+"""Checks that a source can capture its tables without harming the database. The checks are read-only."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 
 
 class Findings(NamedTuple):
-    """What a source would follow, and what it would change in the database for that."""
+    """The tables that a source would capture, and the changes that it would make to the publication."""
 
     tables: list[SourceTable]
     topics: dict[str, str]
-    """By the table's name."""
+    """The topic of each table, by table name."""
     has_publication: bool
     sets_options: bool
     """Whether the source would alter the publication's options."""
@@ -28,7 +28,7 @@ class Findings(NamedTuple):
 
 
 def check_database(name: str, settings: PostgresSettings, masking: Masking, database: Database) -> Findings:
-    """Raises SourceStopped with advice, or psycopg2.Error. It needs neither the broker nor the position."""
+    """Checks the server, tables and publication, without the broker. Raises SourceStopped, psycopg2.Error."""
     _check_server(database)
     names, warnings = _chosen(settings, database)
     tables = [database.table(each) for each in names]
@@ -54,7 +54,7 @@ def check_database(name: str, settings: PostgresSettings, masking: Masking, data
 
 
 def origin_of(replication: Database, catalog: Database, slot: str, publication: str) -> dict[str, str]:
-    """As in `SourcePosition`."""
+    """Returns the server, timeline, database, slot and publication, for `SourcePosition.origin`."""
     system, timeline, *_ = replication.ask("IDENTIFY_SYSTEM")[0]
     database = catalog.ask("select oid from pg_database where datname = current_database()")[0][0]
     origin = {"server": str(system), "timeline": str(timeline), "database": str(database)}
@@ -64,7 +64,7 @@ def origin_of(replication: Database, catalog: Database, slot: str, publication: 
 def check_origin(
     stored: SourcePosition | None, origin: dict[str, str], catalog: Database, topic: str
 ) -> SourcePosition:
-    """The position at which the source begins. `stored` is from `topic`. Raises SourceStopped."""
+    """Returns the start position: `stored`, if valid for `origin`, or a new one. Raises SourceStopped."""
     if stored is None or (not stored.lsn and stored.origin != origin):
         if catalog.slot(origin["slot"]) is not None:
             raise SourceStopped(
@@ -81,7 +81,7 @@ def check_origin(
 
 
 def check_slot(name: str, slot: dict[str, Any] | None, lsn: int) -> int:
-    """What the slot has confirmed. Raises SourceStopped unless it has all changes from `lsn` on."""
+    """Returns the slot's confirmed LSN. Raises SourceStopped unless it retains all changes from `lsn` on."""
     if slot is None:
         fault = "is lost"
     elif slot.get("wal_status") == "lost" or slot.get("invalidation_reason"):
@@ -101,7 +101,7 @@ def _check_server(database: Database) -> None:
 
 
 def _chosen(settings: PostgresSettings, database: Database) -> tuple[list[str], list[str]]:
-    """The names of the tables, and warnings."""
+    """Returns the names of the tables that the settings select, and warnings about unmatched patterns."""
     names, warnings = [], []
     everything = database.table_names() if any(map(is_pattern, settings.tables)) else []
     for entry in settings.tables:
@@ -140,7 +140,7 @@ def _topics(name: str, settings: PostgresSettings, names: list[str]) -> dict[str
     own = (f"{prefix}.skipped", f"connect.{name}.position")
     owners = {topic.replace(".", "_"): "the source itself" for topic in own}
     for table, topic in topics.items():
-        # The broker, like Kafka, takes no two names that differ only in dots and underscores.
+        # The broker, like Kafka, refuses two topic names that differ only in dots and underscores.
         if (other := owners.setdefault(topic.replace(".", "_"), table)) != table:
             raise SourceStopped(
                 f"the topic {topic} of {table} collides with that of {other}; give {table} another topic "
@@ -152,7 +152,7 @@ def _topics(name: str, settings: PostgresSettings, names: list[str]) -> dict[str
 def _check_publication(
     name: str, settings: PostgresSettings, tables: list[SourceTable], database: Database
 ) -> tuple[bool, bool, bool]:
-    """Whether the publication exists, and whether the source sets its options and its tables."""
+    """Returns whether the publication exists, and whether the source must set its options and its tables."""
     publication, own = settings.publication_of(name), settings.publication is None
     found = database.publication(publication)
     if found is None:
@@ -171,7 +171,7 @@ def _check_publication(
             f"the publication {publication} lacks changes of {lacking[0].name}; let its owner run: "
             + database.setting_options(publication)
         )
-    # Without generated columns, a later migration could make the application's UPDATE fail.
+    # Publish generated columns, or a later migration could make the application's UPDATE fail.
     sets_options = bool(lacking) or (own and found.owned and database.version >= 18 and not found.generated)
     published = database.published(publication, truncates=False) or {}
     missing = [table for table in tables if not published.get(table.name)]

@@ -1,4 +1,4 @@
-"""Connections to the database, and what a source asks it: tables, the publication, the slot and rows."""
+"""A source's connections to PostgreSQL, and its queries for tables, the publication, the slot and rows."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from rivven_connect.postgres.values import SESSION, Column, Damaged
 START_OVER = "to start over with a new snapshot, drop the slot and delete the topic of the source's position"
 
 _NO_FILE = f"{os.devnull}/none"
-"""It keeps libpq from looking for passwords and certificates in the home directory."""
+"""A path that cannot exist. It stops libpq from using passwords and certificates in the home directory."""
 
 _SESSION = SESSION | {
     "search_path": "pg_catalog",
-    "row_security": "off",  # A policy fails the snapshot, and does not thin it out.
+    "row_security": "off",  # A row security policy then fails the snapshot instead of hiding rows.
     "statement_timeout": "0",
     "lock_timeout": "0",
     "transaction_timeout": "0",
     "idle_session_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
-    # A runner whose machine is gone must lose its lock and the slot.
+    # These timeouts release the advisory lock and the slot of a runner whose machine has died.
     "wal_sender_timeout": "60s",
     "tcp_keepalives_idle": "30",
     "tcp_keepalives_interval": "10",
@@ -96,7 +96,7 @@ select schemaname, tablename, (to_jsonb(t)->>'rowfilter') is null and not exists
 from pg_publication_tables t where pubname = %s
 """
 
-# Every way of taking a table out of a publication, or of filtering its changes, renews one of these ids.
+# Removing a table from a publication, or filtering its changes, always changes one of these ids.
 _MEMBERSHIP = """
 with recursive up(oid) as (
     select %s::oid union
@@ -126,27 +126,27 @@ _WITH_HOLES = re.compile(r"SQL_ASCII|WIN\d+|LATIN3|ISO_8859_[678]")
 _log = get_logger("rivven.connect")
 
 _environment = Lock()
-"""A connection hides variables while it is made, and another thread's password may be in one of them."""
+"""Serialises connecting, which hides the PG* variables: another thread's password may be in one of them."""
 
 _ESCAPE = re.compile(r"\\(.)")
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "\\": "\\"}
 
 
 class Harmful(SourceStopped):
-    """PostgreSQL refuses the application's UPDATE and DELETE on a table while it is published."""
+    """Publishing this table would make PostgreSQL refuse the application's UPDATE and DELETE on it."""
 
 
 class Leaf(NamedTuple):
     """A relation that stores rows: the table itself, or one of its partitions."""
 
     file: int
-    """It changes when the relation is truncated or rewritten."""
+    """The relation's `relfilenode`, which changes when the relation is truncated or rewritten."""
     altered_by: int
-    """The id of the transaction that last changed its row in `pg_class`."""
+    """The id of the transaction that last changed the relation's row in `pg_class`."""
     links: list[int]
-    """The ids of the transactions that attached it and its ancestors."""
+    """The ids of the transactions that attached this partition and its ancestors."""
     commands: list[int]
-    """The commands within those transactions."""
+    """For each transaction in `links`, the command id (`cmin`) of the attachment."""
 
 
 class _KeyIndex(NamedTuple):
@@ -165,30 +165,30 @@ class _Relation(NamedTuple):
     leaf: Leaf
     indexes: list[_KeyIndex]
     generated: dict[str, str]
-    """`s` for a stored column, and `v` for a virtual one."""
+    """The generated columns by name: `s` for a stored column, and `v` for a virtual one."""
 
 
 class SourceTable(NamedTuple):
-    """A table as the catalog has it."""
+    """A captured table, as PostgreSQL's catalog describes it."""
 
     name: str
     oid: int
     partitioned: bool
     leaves: dict[int, Leaf]
     columns: list[Column]
-    """Those that records have. A generated column is among them only if it is in the key."""
+    """The columns that appear in records. A generated column is included only if it is in the key."""
     names: dict[int, str]
-    """The names of these columns by their numbers, which a renaming keeps."""
+    """The names of `columns` by their `attnum`, which stays the same when a column is renamed."""
     left_out: list[str]
-    """The other generated columns."""
+    """The generated columns that are omitted from records, because they are not in the key."""
     generated_identity: bool
-    """Whether its publication must publish generated columns."""
+    """Whether the table's replica identity has generated columns, which the publication must then publish."""
     constraint: tuple[int, int]
-    """The OID of its primary key, which a retyped key column renews, and the transaction that made it."""
+    """The primary key's OID, which changes with a key column's type, and the transaction that created it."""
     children: list[str]
-    """The tables that inherit from it. They are tables of their own; partitions are not."""
+    """The tables that inherit from this table. Unlike partitions, they are captured as separate tables."""
     ancestors: dict[str, int]
-    """The OIDs of the tables of which it is a partition."""
+    """The OIDs of the partitioned tables above this table, by name."""
 
     @property
     def sql(self) -> str:
@@ -201,7 +201,7 @@ class SourceTable(NamedTuple):
 
 class Publication(NamedTuple):
     rows: bool
-    """Whether it publishes INSERT, UPDATE and DELETE."""
+    """Whether the publication publishes INSERT, UPDATE and DELETE."""
     truncates: bool
     via_root: bool
     generated: bool
@@ -212,7 +212,7 @@ class Publication(NamedTuple):
 
 
 def _key_of(root: _Relation, version: int) -> list[str]:
-    """The primary key, or else the index that is the replica identity. Raises SourceStopped."""
+    """Returns the columns of the primary key, or else of the replica identity index. Raises SourceStopped."""
     fault = None
     for index in sorted(root.indexes, reverse=True):
         if not index.immediate:
@@ -235,7 +235,7 @@ def _key_of(root: _Relation, version: int) -> list[str]:
 
 
 def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> list[str]:
-    """The generated columns that PostgreSQL needs published for this relation. Raises SourceStopped."""
+    """Checks a relation's replica identity, and returns its generated columns. Raises SourceStopped."""
     if leaf.kind != "r":
         raise SourceStopped(
             f"{leaf.sql} is a foreign partition of {table}, and PostgreSQL streams none of its changes; "
@@ -277,7 +277,7 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
         password = settings.password.reveal() if settings.password else None
     except ValueError as error:
         raise SourceStopped(f"password: {error}") from None
-    # The wheel of psycopg2 has an OpenSSL of its own, which does not know where the system's authorities are.
+    # The psycopg2 wheel bundles its own OpenSSL, which does not know where the system's CA certificates are.
     system = (ssl.get_default_verify_paths().cafile or "system") if tls.mode == "verify-full" else _NO_FILE
     return {
         "host": settings.host,
@@ -302,12 +302,12 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
 
 
 class Database:
-    """One connection, on which every statement commits unless it follows a BEGIN."""
+    """One connection to PostgreSQL in autocommit mode: a statement commits unless it follows a BEGIN."""
 
     def __init__(self, settings: PostgresSettings, *, replication: bool = False) -> None:
         with _environment:
             login = _login(settings)
-            # libpq takes from these variables whatever it is not told: another address, a service, options.
+            # Hide the PG* variables, from which libpq would take another address, a service or options.
             hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("PG")}
             try:
                 factory = LogicalReplicationConnection if replication else None
@@ -317,9 +317,9 @@ class Database:
         self.version: int = self.connection.server_version // 10_000
         stored = self.connection.get_parameter_status("server_encoding") or ""
         self.encoding: str = stored if _WITH_HOLES.fullmatch(stored) else "UTF8"
-        """In which rows are asked for. `codec` is Python's name for it."""
+        """The encoding in which rows are requested from the server. `codec` is Python's name for it."""
         self.codec: str = "utf-8" if self.encoding == "SQL_ASCII" else encodings[self.encoding]
-        if not replication:  # which has no other mode
+        if not replication:  # A replication connection is always in autocommit mode.
             self.connection.autocommit = True
         self.ask(
             "select pg_catalog.set_config(s.name, wanted.value, false) "
@@ -334,17 +334,17 @@ class Database:
         self.connection.close()
 
     def ask(self, statement: str, *parameters: object) -> list[Any]:
-        """The rows of a statement, if it has any."""
+        """Runs a statement and returns its rows, or an empty list if it has no result."""
         with self.connection.cursor() as cursor:
             cursor.execute(statement, parameters or None)
             return list(cursor.fetchall()) if cursor.description else []
 
     def table_names(self) -> list[str]:
-        """The tables that a pattern can match: no partitions, and none of the system's."""
+        """Returns the tables that a pattern can match, which excludes partitions and system tables."""
         return [name_of(*row) for row in self.ask(_NAMES)]
 
     def table(self, name: str) -> SourceTable:
-        """Raises SourceStopped unless the table exists, has a usable key or none, and is safe to publish."""
+        """Describes a table. Raises SourceStopped if it is missing, has an unusable key, or is unsafe."""
         tree = [
             _Relation._make((*row[:5], Leaf(*row[5:9]), [*map(_KeyIndex._make, row[9] or [])], row[10] or {}))
             for row in self.ask(_TREE, *parts_of(name))
@@ -381,7 +381,7 @@ class Database:
         )
 
     def check_readable(self, table: SourceTable) -> None:
-        """Raises SourceStopped if a snapshot would fail, which it would do only after the slot is made."""
+        """Raises SourceStopped if the user may not read all rows, so that no slot is created in vain."""
         ((user, schema, rows, policy),) = self.ask(
             "select quote_ident(current_user), has_schema_privilege(relnamespace, 'usage'), "
             "has_table_privilege(oid, 'select'), row_security_active(oid) from pg_class where oid = %s",
@@ -403,7 +403,7 @@ class Database:
         return next((Publication(*row) for row in self.ask(_PUBLICATION, name)), None)
 
     def published(self, publication: str, *, truncates: bool = True) -> dict[str, bool] | None:
-        """The publication's tables, and whether each is there whole. None if there is no such publication."""
+        """By published table, whether all its changes are published. None if the publication is missing."""
         if (found := self.publication(publication)) is None:
             return None
         operations = found.publishes(truncates=truncates)
@@ -418,7 +418,7 @@ class Database:
         return bool(owner and (creator or not create))
 
     def publishing(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> str:
-        """The statement that makes these the tables of the publication."""
+        """Returns the SQL that creates or alters the publication so that it has exactly `tables`."""
         listed = ", ".join(table.sql for table in tables)
         if exists:
             return f"alter publication {quoted(publication)} set table {listed}"
@@ -441,7 +441,7 @@ class Database:
         self.ask(f"alter publication {quoted(publication)} drop table only {name}")
 
     def membership(self, publication: str, oid: int) -> str:
-        """A text that stays the same for as long as the publication has the table in the same way."""
+        """Returns a fingerprint that changes whenever the way in which the table is published changes."""
         found = self.ask(_MEMBERSHIP.format(_BY_SCHEMA if self.version >= 15 else "'{}'"), oid, publication)
         return str(found[0][0]) if found else "none"
 
@@ -457,7 +457,7 @@ class Database:
 
     def has_rows_before(self, table: SourceTable, leaf: int, xid: int, command: int) -> bool:
         """Whether the relation has a row that was written before this command of this transaction."""
-        # The user may read only the root. The partition's bounds keep the query from reading the others.
+        # The user may have SELECT only on the root. The partition's bounds prune the other partitions.
         bounds = self.ask("select pg_get_partition_constraintdef(%s)", leaf)[0][0] or "true"
         older = f"age(xmin) not between 0 and age('{xid}'::xid)"
         older += f" or xmin = '{xid}'::xid and cmin::text::int8 < {command}"
@@ -470,22 +470,22 @@ class Database:
         return estimate
 
     def blocker_of(self, pid: int) -> str | None:
-        """The transaction for which a backend waits, in words."""
+        """Describes, for a message, the transaction that blocks the backend `pid`. None if none does."""
         blocker: str | None = self.ask(_BLOCKER, pid, pid)[0][0]
         return blocker
 
     def end_if_blocking(self, pid: int) -> bool:
-        """End another backend of the source if anybody waits for one of its locks."""
+        """Terminates the source's backend `pid` if another waits for its locks. Returns whether it did."""
         waiting = "select from pg_locks where not granted and %s = any(pg_blocking_pids(pid))"
         return bool(self.ask(f"select pg_terminate_backend(%s) where exists ({waiting})", pid, pid))
 
     def slot(self, name: str) -> dict[str, Any] | None:
-        """The row of `pg_replication_slots`, whose columns differ between versions."""
+        """Returns the slot's row in `pg_replication_slots`, or None. Its columns vary between versions."""
         found = self.ask("select to_jsonb(s) from pg_replication_slots s where slot_name = %s", name)
         return found[0][0] if found else None
 
     def create_slot(self, name: str, *, for_snapshot: bool = False) -> tuple[int, str]:
-        """Where the slot begins, and its snapshot. This waits for all transactions that are writing."""
+        """Creates a slot and returns its start LSN and snapshot name. Waits for all writing transactions."""
         kind = "TEMPORARY LOGICAL pgoutput EXPORT" if for_snapshot else "LOGICAL pgoutput NOEXPORT"
         row = self.ask(f"CREATE_REPLICATION_SLOT {quoted(name)} {kind}_SNAPSHOT")[0]
         return lsn_of(row[1]), row[2]
@@ -498,7 +498,7 @@ class Database:
         *,
         only_key: bool = False,
     ) -> None:
-        """Hand over each row's `ctid` and the texts that the stream has for it. `places` are `ctid`s."""
+        """Calls `take` with each row's `ctid` and its values in text form. `places` selects `ctid`s."""
         codec = self.codec
 
         def write(line: bytes) -> None:
@@ -535,6 +535,6 @@ def _unescaped(text: str) -> str | None:
 
 
 def lsn_of(text: str) -> int:
-    """The number of a place in the write-ahead log, which PostgreSQL writes as `16/B374D848`."""
+    """Parses a log sequence number (LSN), which PostgreSQL writes like `16/B374D848`, into an integer."""
     high, low = text.split("/")
     return int(high, 16) << 32 | int(low, 16)

@@ -1,4 +1,4 @@
-"""The topics, keys and values of a table's changes, as in Debezium's JSON without schemas. Pure."""
+"""Converts a table's changes to topics, keys and values in Debezium's JSON format without schemas. No I/O."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def topic_of(prefix: str, schema: str, table: str) -> str:
 
 
 class BadRow(Unwritable):
-    """One row or change cannot become a record, and others can."""
+    """A single row or change cannot be converted to a record. Other rows of the table are unaffected."""
 
     def __init__(
         self, reason: str, advice: str = "correct the row and give its table a new label in `resnapshot`"
@@ -41,7 +41,7 @@ class _Field(NamedTuple):
 
 
 class Envelope:
-    """Writes the changes of one table, for as long as it keeps its columns. Raises Unwritable."""
+    """Converts one table's changes to records, for one fixed set of columns. Raises Unwritable."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Envelope:
             convert = masking.in_value(self.table, column.name, form)
             field = _Field(place, column.name, convert, form.unchanged)
             self._new.append(field)
-            # An old row may have only the key. Its other columns get a zero where they cannot be null.
+            # An old row may carry only its key. Its other NOT NULL columns then get their type's zero.
             self._old.append(field if column.nullable or column.identity else field._replace(null=form.zero))
             if column.key:
                 self._keys.append(field._replace(convert=masking.in_key(self.table, column.name, form)))
@@ -91,7 +91,10 @@ class Envelope:
         snapshot: str = "false",
         last_commit_lsn: int | None = None,
     ) -> list[Change]:
-        """`op` is r, c, u, d or t. A deletion brings its tombstone, and a new key makes three records."""
+        """Returns the records for one change. `op` is Debezium's: r, c, u, d or t.
+
+        A delete also yields a tombstone. A changed key yields a delete, a tombstone and a create.
+        """
         self._locate(lsn, txid, commit_us, snapshot, last_commit_lsn)
         if before is None:
             return [(self._key(after), self._value(op, None, after), [])]
@@ -110,7 +113,7 @@ class Envelope:
     def deletion_of(
         self, key: bytes, lsn: int, txid: int | None, commit_us: int, snapshot: str
     ) -> list[Change]:
-        """Deletes a key of the topic, whose columns the table may no longer have."""
+        """Returns a delete record and a tombstone for an encoded key, whose columns may no longer exist."""
         self._locate(lsn, txid, commit_us, snapshot, None)
         try:
             before = orjson.loads(key)
@@ -119,7 +122,7 @@ class Envelope:
         return [(key, self._dumped("d", before, None), []), (key, None, [])]
 
     def has_key(self, row: Row | None) -> bool:
-        """False if a column of the key was null, or outside the replica identity, at the change's time."""
+        """Whether the row has all key columns: one may have been null or outside the replica identity."""
         return row is None or all(row[field.place] is not None for field in self._keys)
 
     def key_if_any(self, row: Row | None) -> bytes | None:
@@ -184,7 +187,7 @@ class Envelope:
             try:
                 converted[name] = null if text is None else unchanged if text is UNCHANGED else convert(text)
             except (ValueError, LookupError, ArithmeticError):
-                break  # Python's errors quote the value, so none may become the context of ours.
+                break  # Raise outside the handler: the caught error quotes the value.
         else:
             return converted
         raise BadRow(f"a value in the column {name} of {self.table} does not have the form of its type")

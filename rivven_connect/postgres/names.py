@@ -11,14 +11,14 @@ from collections.abc import Iterable
 from functools import cache
 
 NAME_BYTES_MAX = 63
-"""PostgreSQL cuts longer names short, so that they could name something else."""
+"""PostgreSQL truncates longer names, which could then refer to a different object."""
 
 _PART = r'"(?:[^"\0]|"")+"|[^".\0]+'
 _NAME = re.compile(rf"(?:({_PART})\.)?({_PART})")
 
 
 def name_of(schema: str, table: str) -> str:
-    """The one spelling of a table's name. It has quotes only where they are needed."""
+    """Returns the canonical spelling of a table's name, with quotes only where they are needed."""
     return ".".join(quoted(part) if re.search(r'[".*?]', part) else part for part in (schema, table))
 
 
@@ -27,13 +27,13 @@ def quoted(part: str) -> str:
 
 
 def parts_of(name: str) -> tuple[str, str]:
-    """The schema and the table. Raises ValueError."""
+    """Splits a table's name into its unquoted schema and table. Raises ValueError if it is malformed."""
     schema, table = map(_unquoted, _written(name))
     return schema, table
 
 
 def is_pattern(name: str) -> bool:
-    """Raises ValueError."""
+    """Whether a table name has a wildcard outside quotes. Raises ValueError if it is malformed."""
     return any(part[0] != '"' and re.search("[*?]", part) for part in _written(name))
 
 

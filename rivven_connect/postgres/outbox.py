@@ -1,4 +1,4 @@
-"""A source's side of the broker: records go in transactions, each with the position that follows them."""
+"""A source's producer. It writes records and the source's new position in the same Kafka transaction."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from rivven_connect.postgres.envelope import Change
 from rivven_connect.postgres.settings import SourceStopped
 
 PATIENCE_S = 30
-"""After so long without an answer from the broker, the source begins again at its stored position."""
+"""If the broker does not answer for this long, the source restarts from its stored position."""
 
 UNSENT_BYTES_MAX = 16 << 20
 RECORD_OVERHEAD = 256
-"""About what librdkafka needs for a record. It also keeps their number below the bound of its queue."""
+"""librdkafka's approximate memory overhead per record. Counting it also keeps its queue from filling up."""
 
 _BATCH_BYTES = 256 << 10
 _FRAME_BYTES = 90
-"""At most what a batch of one record needs beside the key, the value and the headers."""
+"""The most bytes that a batch of one record needs in addition to the key, value and headers."""
 
 _SUSPECTS_MAX = 2000
 
@@ -39,60 +39,62 @@ _REFUSED = ("INVALID_RECORD", "TOPIC_EXCEPTION", "POLICY_VIOLATION")
 
 
 class FollowedTable(msgspec.Struct):
-    """The stream has a table's changes from `lsn` on. Earlier ones are in its snapshot."""
+    """A captured table's stored state. Changes from `lsn` on are streamed; earlier ones are in a snapshot."""
 
     oid: int
     lsn: int
     complete: bool
     key: list[str]
     masked: dict[int, str] = {}
-    """The columns that `MaskField` names, by their numbers."""
+    """The names of the columns that `MaskField` selects, by their `attnum`."""
     known: set[str] = set()
-    """All names that the catalog has shown for its columns, since the table first had a masked one."""
+    """Every column name that the catalog has shown since the table first had a masked column."""
     topic: str = ""
     membership: str = ""
-    """As `Database.membership` gave it."""
+    """The fingerprint of the table's place in the publication, from `Database.membership`."""
     constraint: int = 0
     """The OID of the primary key."""
     leaves: dict[int, tuple[int, list[int]]] | None = None
-    """The file and the links of each `Leaf`. The file is 0 for a partition that only the stream has named."""
+    """By OID, each `Leaf`'s `file` and `links`. `file` is 0 for a partition known only from the stream."""
     horizon: int = 0
     """All transactions with lower ids had ended when `leaves` was read."""
     truncated: list[int] = []
-    """The ids of the last transactions whose TRUNCATE the stream has brought."""
+    """The ids of the most recent transactions whose TRUNCATE of this table was seen in the stream."""
     stale: str = ""
-    """Why the table needs a new snapshot."""
+    """Why the table needs a new snapshot. Empty if it needs none."""
     requests: list[str] = []
-    """The last labels in `resnapshot` that were followed."""
+    """The most recent `resnapshot` labels that were already acted on for this table."""
 
 
 class SourcePosition(msgspec.Struct):
-    """All that commits before `lsn` is in the topics, and `changes` changes of the transaction at `lsn`."""
+    """A source's progress. All transactions that commit before `lsn` are in the topics, and so are the first
+    `changes` changes of the transaction at `lsn`.
+    """
 
     origin: dict[str, str]
-    """The server, database, slot and publication in which the position has a meaning."""
+    """The server, timeline, database, slot and publication for which this position is valid."""
     lsn: int = 0
-    """0 until the slot is made."""
+    """The log sequence number (LSN) up to which changes are written. 0 until the slot is created."""
     changes: int = 0
     last: tuple[int, int, int] | None = None
-    """Of the last transaction that was read: where it commits, when, and its id."""
+    """The commit LSN, commit time and id of the last database transaction that was read."""
     outlasted: dict[str, int] = {}
-    """The timeout into which a table's snapshot has not fitted. Each further try would fill the topic."""
+    """By table, the transaction timeout that its snapshot exceeded. Retries would only fill the topic."""
     tables: dict[str, FollowedTable] = {}
     masked: list[str] = []
-    """The fields of `MaskField`, also those whose columns have since been renamed or dropped."""
+    """The fields of `MaskField`, including those whose columns have since been renamed or dropped."""
     suspects: dict[str, list[str]] = {}
-    """The marks of refused rows, which the next run tries first: by table for a snapshot, else under ""."""
+    """The ids of refused rows, which the next run tries first: by table for a snapshot, else under ""."""
 
 
 class TableTopics(NamedTuple):
     rows: str
     skipped: str | None
-    """Where bad rows are recorded. Without it they stop the source."""
+    """The topic that lists skipped bad rows. If None, a bad row stops the source."""
 
 
 class RowsRefused(SourceStopped):
-    """One of the rows with these marks cannot be written."""
+    """A row cannot be written to its topic. `marks` identifies the rows that may be the cause."""
 
     def __init__(self, line: str, marks: list[str]) -> None:
         super().__init__(line)
@@ -100,11 +102,11 @@ class RowsRefused(SourceStopped):
 
 
 class StopRequested(Exception):
-    """The runner is ending."""
+    """The runner is shutting down, so the source must stop."""
 
 
 class Outbox:
-    """One run of a source's producer. After any exception but RowsRefused it is of no more use."""
+    """The transactional producer of one run of a source. Unusable after any exception but RowsRefused."""
 
     def __init__(self, name: str, connection: Connection, timeout_s: int, stop: Event) -> None:
         self._connection, self._stop = connection, stop
@@ -121,7 +123,7 @@ class Outbox:
                 "transaction.timeout.ms": 1000 * timeout_s,
                 "message.timeout.ms": 1000 * timeout_s,
                 "metadata.recovery.strategy": "none",
-                "partitioner": "murmur2_random",  # as Debezium's producer has it
+                "partitioner": "murmur2_random",  # Debezium's partitioner
                 "linger.ms": 10,
                 "batch.size": _BATCH_BYTES,
                 "message.max.bytes": 1_000_000_000,  # The topic's limit decides.
@@ -129,7 +131,7 @@ class Outbox:
         )
 
     def close(self) -> None:
-        """Abort, since an open transaction holds up every reader of its topics."""
+        """Aborts any open transaction, which would block read_committed consumers, and drops the producer."""
         if self._began is not None:
             with suppress(KafkaException):
                 self._producer.abort_transaction(3)
@@ -140,7 +142,7 @@ class Outbox:
 
     @property
     def open_s(self) -> float:
-        """For how long the transaction has been open; 0 without one."""
+        """The age of the open Kafka transaction in seconds, or 0 if none is open."""
         return 0 if self._began is None else monotonic() - self._began
 
     def make_topic(self, name: str, partitions: int | None = None, settings: Mapping[str, str] = {}) -> None:
@@ -164,7 +166,7 @@ class Outbox:
                 raise
 
     def learn_limit(self, topic: str) -> bool:
-        """Whether the runner may ask for the topic's `max.message.bytes`. Else only a refusal tells."""
+        """Fetches the topic's `max.message.bytes`. Returns False if the runner may not describe it."""
         try:
             self._limits[topic] = int(topic_settings(self._connection, topic)[1]["max.message.bytes"])
         except ClientFailed as failure:
@@ -176,9 +178,9 @@ class Outbox:
         return topic not in self._limits or max(map(_size, records)) <= self._limits[topic]
 
     def take_over(self) -> SourcePosition | None:
-        """Fence the last run, and then read its position.
+        """Fences the previous run's producer, and returns the position that it stored, if any.
 
-        A mark is committed first and read up to, so that not even a lagging replica shows an older position.
+        A marker record is committed first and read up to, so even a lagging replica shows no older position.
         """
         self.make_topic(self.topic, 1, _POSITION_TOPIC)
         self._wait(self._producer.init_transactions)
@@ -223,7 +225,7 @@ class Outbox:
                     stored = message.value() if message.key() == b"position" else stored
 
     def read(self, topic: str) -> Iterator[tuple[bytes | None, bytes | None, int]]:
-        """The key, value and partition of each committed record. No transaction of ours may be open."""
+        """Yields each committed record's key, value and partition. Call it outside a transaction."""
         numbers = partition_numbers(self._connection, topic)
         ends = offsets_at(self._connection, topic, numbers, OffsetSpec.latest())
         if not (ends := {number: end for number, end in ends.items() if end}):
@@ -244,10 +246,10 @@ class Outbox:
                         ends.pop(number, None)
 
     def send(self, topic: str, records: list[Change], mark: str = "", partition: int = -1) -> None:
-        """Add records to the transaction, which is begun if need be."""
+        """Adds records to the Kafka transaction, beginning one if none is open."""
         if self._began is None:
             self._begin()
-        # The topic's limit is one for batches, so a low one would refuse a batch of rows that each fit.
+        # The topic's limit applies to batches, so a low limit could refuse a batch of rows that each fit.
         limit = self._limits.get(topic, _BATCH_BYTES)
         room, answered = limit if limit < _BATCH_BYTES else UNSENT_BYTES_MAX, partial(self._answered, mark)
         for record in records:
@@ -266,14 +268,14 @@ class Outbox:
         """Make the records and the position visible together."""
         if self._began is None:
             self._begin()
-        self.flush()  # A record that was refused says why, before its consequences do.
+        self.flush()  # Flush first, to report a refused record and not the errors that follow from it.
         encoded = msgspec.json.encode(position)
         self._producer.produce(self.topic, encoded, b"position", 0, partial(self._answered, ""))
         self._commit()
         self._committed = encoded
 
     def abort(self) -> SourcePosition:
-        """Undo the records of the transaction. Returns the position that was committed last."""
+        """Aborts the open transaction, if any. Returns the position that was committed last."""
         if self._began is not None:
             self._wait(self._abort)
         self._began, self._unsent = None, 0
@@ -304,10 +306,10 @@ class Outbox:
             self._failure = error, message.topic() or ""
 
     def flush(self) -> None:
-        """Wait until the broker has answered for all records."""
+        """Waits until the broker has acknowledged or refused every record sent."""
         heard, before = monotonic(), len(self._producer)
         while left := self._producer.flush(0.1):
-            if left < before:  # A quota may make it slow.
+            if left < before:  # Progress resets the timeout, as a quota may throttle the producer.
                 heard, before = monotonic(), left
             self._check(heard)
         self._unsent = 0

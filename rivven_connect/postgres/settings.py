@@ -1,4 +1,4 @@
-"""The `config` of a source `postgres-cdc`. Reading it needs no driver."""
+"""The `config` section of a `postgres-cdc` source. Parsing it does not import the database driver."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from rivven_keys.secret_reference import SecretReference
 
 
 class SourceStopped(Exception):
-    """The source cannot go on until an operator acts. The text is one line that says how."""
+    """The source cannot continue until an operator acts. The message is one line that says what to do."""
 
     def __init__(self, line: str) -> None:
-        super().__init__(line.replace("\n", "\\n").replace("\r", "\\r"))  # A table's name may have these.
+        super().__init__(line.replace("\n", "\\n").replace("\r", "\\r"))  # Table names may contain newlines.
 
 
 class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
@@ -34,7 +34,7 @@ class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
-    """A database, and which of its tables are followed."""
+    """The settings of a source: the database to connect to, and the tables to capture."""
 
     host: str
     database: str
@@ -55,7 +55,7 @@ class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
     transaction_timeout_secs: Annotated[int, Meta(ge=2, le=86_400)] = 600
 
     def __post_init__(self) -> None:
-        # libpq reads a list of hosts from commas, and uses no TLS on a Unix socket.
+        # libpq treats commas as a list of hosts, and uses no TLS on a Unix socket.
         local = self.host.startswith("/") and self.tls.mode == "disable"
         if not local and not re.fullmatch(r"[\w.:%-]+", self.host):
             raise ValueError("host must be one name or address; a socket's directory needs tls.mode: disable")
@@ -80,7 +80,7 @@ class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError("topic_prefix must be 1 to 120 letters, digits, dots, hyphens and underscores")
 
     def request_for(self, table: str) -> str | None:
-        """The table's label in `resnapshot`: that of the first entry which selects it."""
+        """Returns the label of the first `resnapshot` entry that matches the table, or None."""
         return next((str(label) for entry, label in self.resnapshot.items() if matches([entry], table)), None)
 
     def slot_of(self, source: str) -> str:

@@ -1,4 +1,4 @@
-"""Reads tables as they were at one place of the database's log, and makes their topics equal to them."""
+"""Reads tables as of one LSN of the write-ahead log, and makes their topics match those rows."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ _log = get_logger("rivven.connect")
 
 
 class Waiting:
-    """Runs statements that can wait for other transactions, and says for which."""
+    """Runs statements that other transactions can block, and reports the blocker in the source's status."""
 
     def __init__(self, catalog: Database, status: SourceStatus, stop: Event) -> None:
         self._catalog, self._status, self._stop = catalog, status, stop
 
     def run(self, purpose: str, database: Database, statement: Callable[[], Result]) -> Result:
-        """`statement` uses `database`, which is not the catalog's connection."""
+        """Runs `statement` on a thread. It must use `database`, which must not be the catalog connection."""
         pid = database.connection.get_backend_pid()
         with ThreadPoolExecutor(1) as pool:
             running = pool.submit(statement)
@@ -52,7 +52,7 @@ class Waiting:
 
 
 class Snapshot:
-    """It has all transactions that commit before `lsn`. Until it is closed, its tables cannot be altered."""
+    """A database snapshot of all commits before `lsn`. Its tables cannot be altered until it is closed."""
 
     def __init__(self, settings: PostgresSettings, outbox: Outbox, stop: Event) -> None:
         self._settings, self._outbox, self._stop = settings, outbox, stop
@@ -81,12 +81,12 @@ class Snapshot:
         self._origin = (self.lsn, None, time_ns() // 1000, "true")
 
     def give_way(self, catalog: Database) -> None:
-        """End the snapshot if a migration waits for it, because the application then waits behind that."""
+        """Ends the snapshot if it blocks a migration, behind which the application's queries would queue."""
         if catalog.end_if_blocking(self._pid):
             _log.warning("the source gives up a snapshot for which a migration waits, and takes it later")
 
     def rehearse(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
-        """Raises RowsRefused where `copy` would, without filling the topic with aborted rows."""
+        """A dry run of `copy`: raises the same RowsRefused, without filling the topic with aborted rows."""
         self._reader.read(
             table, lambda mark, row: writer.write(mark, "r", None, row, *self._origin), suspects
         )
@@ -100,9 +100,9 @@ class Snapshot:
         self._reader.read(table, check)
 
     def sweep(self, table: SourceTable, writer: TableWriter, sent: Callable[[], None]) -> None:
-        """Delete the keys that the topic has and the table has not.
+        """Writes deletes for the keys that are in the topic but no longer in the table.
 
-        The deletions precede the rows, so a key that a rule of the broker has changed cannot lose its row.
+        The deletes precede the snapshot's rows, so a row whose key a data rule has changed is not lost.
         """
         envelope, topic = writer.envelope, writer.topics.rows
         # SQLite keeps the keys in a temporary file without a name, so that memory stays bounded.
@@ -127,7 +127,7 @@ class Snapshot:
                 sent()
 
     def _load_keys(self, topic: str, keys: sqlite3.Connection) -> bool:
-        """Whether the topic also has rows without a key, which only a truncation removes."""
+        """Loads the topic's live keys. Returns whether it has keyless rows, which only a truncate removes."""
         ours, keyless = b'"db":' + orjson.dumps(self._settings.database), False
         for key, value, partition in self._outbox.read(topic):
             if value is None:

@@ -1,4 +1,4 @@
-"""Runs a source until it is stopped: waits for its turn, outlasts outages, and names what cannot pass."""
+"""Runs a source until it is stopped: waits for its lock, retries outages, and reports permanent errors."""
 
 from __future__ import annotations
 
@@ -28,13 +28,14 @@ if TYPE_CHECKING:
 PAUSE_S, PAUSE_S_MAX = 0.25, 5.0
 
 _PASSING = ("08", "40", "53", "57", "55006", "55P03", "42P01")
-"""SQLSTATEs of lost connections, deadlocks, lack of resources, shutdowns, things that are in use, and a table
-that was dropped a moment ago."""
+"""The SQLSTATEs of transient errors: lost connections, deadlocks, lack of resources, shutdowns, objects in
+use, and a table that was just dropped.
+"""
 
 _REFUSED = re.compile(
     r"authentication failed|no password|pg_hba|certificate|support SSL|not exist|permission|walsender"
 )
-"""A failed connection has no SQLSTATE. What this does not match is logged and tried again."""
+"""Matches permanent connection errors, which have no SQLSTATE. Any other is logged and retried."""
 
 _log = get_logger("rivven.connect")
 
@@ -42,7 +43,7 @@ _log = get_logger("rivven.connect")
 def run(
     name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus | None = None
 ) -> None:
-    """Return when `stop` is set, and keep `status` up to date until then. Raises SourceStopped."""
+    """Runs a source and keeps `status` up to date until `stop` is set. Raises SourceStopped."""
     status = status or SourceStatus()
     try:
         _run(name, source, connection, stop, status)
@@ -77,7 +78,7 @@ def _capture(
 ) -> None:
     settings = source.config
     with closing(Database(settings, replication=True)) as replication:
-        # The lock keeps two runners from fencing each other in turns. Exactly once rests on the fence alone.
+        # The lock stops two runners from fencing each other repeatedly. Exactly-once needs only fencing.
         lock = int.from_bytes(sha256(f"{name} {settings.slot_of(name)}".encode()).digest()[:7])
         while not replication.ask("select pg_try_advisory_lock(%s)", lock)[0][0]:
             if status.state != "standby":
@@ -105,7 +106,7 @@ def _capture(
 
 
 def outage(error: Exception) -> str:
-    """One line about a failure that may pass. Raises SourceStopped for any other."""
+    """Returns a one-line description of a transient failure. Raises SourceStopped for a permanent one."""
     if isinstance(error, psycopg2.Error):
         state = error.state if isinstance(error, StreamEnded) else error.pgcode
         # The details of an error may quote a row.

@@ -1,4 +1,4 @@
-"""What a source is doing. The source's thread writes it, and any other thread may read it."""
+"""The live status of a source. The source's thread writes it, and any other thread may read it."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ SourceState = Literal["starting", "standby", "snapshot", "streaming", "retrying"
 
 
 class SnapshotProgress(Struct):
-    """The table that is being read, and the tables that follow it in the same snapshot."""
+    """A snapshot's progress: the table that is being read, and how many tables remain."""
 
     table: str
     rows: int = 0
     estimated_rows: int | None = None
-    """From the planner's statistics. None if the table was never analysed."""
+    """The row count from the query planner's statistics. None if the table was never analysed."""
     tables_left: int = 0
 
 
 class SourceStatus(Struct):
-    """It holds no value of any row."""
+    """A source's current state and progress. It never contains a value from a row."""
 
     state: SourceState = "starting"
     reason: str | None = None
@@ -28,9 +28,9 @@ class SourceStatus(Struct):
     waits_for: str | None = None
     snapshot: SnapshotProgress | None = None
     lsn: int = 0
-    """The position that the broker has committed. 0 until the slot is made."""
+    """The LSN of the position last committed to the broker. 0 until the slot is created."""
     end_lsn: int = 0
-    """The end of the database's log when the source last looked."""
+    """The end of the database's write-ahead log when the source last checked."""
     behind_since_us: int | None = None
     """The commit time of the transaction that the source read last. None once it has caught up."""
 

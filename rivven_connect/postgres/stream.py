@@ -1,7 +1,7 @@
-"""The stream of a replication slot, and the messages of pgoutput in its version 1.
+"""Reads a replication slot's stream, and parses the messages of pgoutput's protocol version 1.
 
-psycopg2 starts the stream, and its libpq is then called directly. psycopg2's own reader confirms the
-positions of keepalives unasked, so that the slot would run ahead of what the broker has committed.
+psycopg2 starts the stream, and its libpq is then called directly. psycopg2's own reader confirms the LSNs of
+keepalives automatically, which would move the slot ahead of what the broker has committed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from rivven_connect.postgres.names import quoted
 from rivven_connect.postgres.values import UNCHANGED, Column, Type
 
 EPOCH_US = 946_684_800_000_000
-"""PostgreSQL counts time from the year 2000."""
+"""PostgreSQL's epoch, 2000-01-01, in microseconds of Unix time."""
 
 _SQLSTATE, _MESSAGE, _TEXT, _NULL = b"CMtn"
 _length = struct.Struct(">I").unpack_from
@@ -50,7 +50,7 @@ class StreamEnded(psycopg2.OperationalError):
 
 
 class ChangeStream:
-    """The transactions that commit at `lsn` or later. It must not be used after its connection is closed."""
+    """Streams the transactions that commit at or after `lsn`. Do not use it once its connection is closed."""
 
     def __init__(self, database: Database, slot: str, publication: str, lsn: int) -> None:
         self._connection = database.connection
@@ -65,7 +65,7 @@ class ChangeStream:
         self._buffer = c_void_p()
 
     def read(self, wait_s: float) -> bytes | None:
-        """The next message of the replication protocol, or None if none has come in that time."""
+        """Returns the next replication message, or None if none arrives within `wait_s`."""
         size = _get(self._pointer, byref(self._buffer), 1)
         if not size:
             select.select([self._connection], [], [], wait_s)
@@ -81,7 +81,7 @@ class ChangeStream:
         return message
 
     def confirm(self, lsn: int, *, ask: bool) -> None:
-        """Let the database forget all before `lsn`. With `ask` it answers how far it has read."""
+        """Confirms `lsn`, so that the server may drop earlier WAL. `ask` requests a keepalive in reply."""
         status = struct.pack(">cQQQq?", b"r", lsn, lsn, lsn, 0, ask)
         if _put(self._pointer, status, len(status)) < 0 or _flush(self._pointer) < 0:
             raise StreamEnded
@@ -96,12 +96,12 @@ class ChangeStream:
 
 
 def type_of(data: bytes, at: int) -> Type:
-    """The built-in type on which a type rests, if there is one. `at` is behind the type's OID."""
+    """Parses a Type message from `at`, after the OID. Returns the underlying built-in type, if any."""
     return Type() if data[at] else Type(data[at + 1 : -1].decode())
 
 
 def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
-    """The letter of the replica identity, and the columns. `at` is behind the table's OID."""
+    """Parses a Relation message from `at`, after the OID. Returns the replica identity and the columns."""
     at = data.index(0, data.index(0, at) + 1) + 1
     identity, count = struct.unpack_from(">cH", data, at)
     at += 3
@@ -116,7 +116,7 @@ def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
 
 
 def rows_of(data: bytes, at: int, codec: str) -> tuple[list[Any] | None, list[Any] | None]:
-    """The old and the new row of a change, where it has them. `at` is behind the table's OID."""
+    """Parses a change from `at`, after the table's OID. Returns the old and the new row; None if absent."""
     before = after = None
     if data[at] in b"KO":
         before, at = _row(data, at + 1, codec)

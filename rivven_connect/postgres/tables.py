@@ -1,4 +1,4 @@
-"""The tables that a source follows: what the catalog says of them now, and what the position remembers."""
+"""Tracks a source's captured tables, by comparing the current catalog with the stored position."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ _log = get_logger("rivven.connect")
 
 
 class CatalogLook(NamedTuple):
-    """The catalog at one moment."""
+    """One reading of the database's catalog: the captured tables and their publication."""
 
     found: Findings
     memberships: dict[str, str]
     horizon: int
-    """All transactions with lower ids had ended before."""
+    """All transactions with lower ids had ended before the catalog was read."""
     lsn: int
-    """The end of the log afterwards."""
+    """The end of the write-ahead log just after the catalog was read."""
 
 
 class FollowedTables:
-    """It changes `position.tables`, and the caller commits that."""
+    """Maintains the captured tables' state in `position.tables`. The caller commits the position."""
 
     def __init__(
         self,
@@ -50,12 +50,12 @@ class FollowedTables:
         self._masking = self._configured = Masking(transforms)
         self._fields = self._masking.unknown_fields(())
         self.dropped_types: dict[int, Type] = {}
-        """What the stream has said of types, which the catalog may no longer have."""
-        for followed in position.tables.values():  # An earlier version did not store it.
+        """The types that the stream has announced, by OID. The catalog may have dropped them since."""
+        for followed in position.tables.values():  # Older positions lack `membership`.
             followed.membership = followed.membership or catalog.membership(self._publication, followed.oid)
 
     def look(self) -> CatalogLook:
-        """Raises SourceStopped."""
+        """Reads and checks the database's catalog. Raises SourceStopped."""
         catalog = self._catalog
         if self._position.lsn and catalog.publication(self._publication) is None:
             raise SourceStopped(f"the publication {self._publication} is gone; {START_OVER}")
@@ -69,7 +69,7 @@ class FollowedTables:
         return CatalogLook(found, memberships, horizon, catalog.log_end())
 
     def _withdraw_harmful(self) -> None:
-        """A migration can take a published table's replica identity. The application must go on working."""
+        """Unpublishes tables that lost their replica identity, so that UPDATE and DELETE keep working."""
         catalog, publication = self._catalog, self._catalog.publication(self._publication)
         if self._settings.publication is not None or publication is None or not publication.owned:
             return
@@ -82,13 +82,13 @@ class FollowedTables:
                     _log.warning(f"the source no longer publishes {name}, so that UPDATE and DELETE work")
 
     def publish(self, look: CatalogLook) -> CatalogLook:
-        """Make the changes that `look` has found necessary."""
+        """Creates or alters the publication as `look` requires. Returns an up-to-date catalog reading."""
         catalog, found = self._catalog, look.found
         if found.sets_options:
             before = catalog.publication(self._publication)
             catalog.ask(catalog.setting_options(self._publication))
             if before and before.publishes(truncates=not self._settings.skip_truncates):
-                for name, followed in self._position.tables.items():  # Nothing was missing.
+                for name, followed in self._position.tables.items():  # No change was missed.
                     if followed.membership == look.memberships[name]:
                         followed.membership = catalog.membership(self._publication, followed.oid)
         if found.sets_tables:
@@ -96,7 +96,7 @@ class FollowedTables:
         return self.look() if found.sets_options or found.sets_tables else look
 
     def choose(self, found: Findings) -> None:
-        """Forget the tables that are no longer chosen, or that have another topic now."""
+        """Forgets the stored state of tables that are no longer selected, or whose topic has changed."""
         position = self._position
         for name, followed in list(position.tables.items()):
             if name not in found.topics or (followed.topic or found.topics[name]) != found.topics[name]:
@@ -104,7 +104,7 @@ class FollowedTables:
                 del position.tables[name]
             else:
                 followed.topic = found.topics[name]
-        # The stream may still bring a masked column under a name that `fields` has had to give up.
+        # Keep masking names removed from `fields`: the stream may still have changes with the old column.
         gone = position.masked
         if gone and (gone := Masking([_mask_of(gone)]).unknown_fields(_names(found.tables))):
             self._transforms = [*self._transforms, _mask_of(gone)]
@@ -112,7 +112,7 @@ class FollowedTables:
         position.masked = [*gone, *self._fields]
 
     def take_requests(self, look: CatalogLook) -> None:
-        """Each label in `resnapshot` counts once, also when runners with different files take turns."""
+        """Schedules a snapshot for each new `resnapshot` label, once, even if runners' configs alternate."""
         for table in look.found.tables:
             followed, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
             if followed and label is not None and label not in followed.requests:
@@ -120,7 +120,7 @@ class FollowedTables:
                 followed.stale, followed.complete = "`resnapshot` asks for it", False
 
     def compare(self, look: CatalogLook) -> None:
-        """Judge what can be judged before the stream has reached `look`. Raises SourceStopped."""
+        """Compares `look` with the stored tables, before the stream has reached it. Raises SourceStopped."""
         never = self._settings.snapshot == "never"
         for table in look.found.tables:
             followed = self._position.tables.get(table.name)
@@ -133,7 +133,7 @@ class FollowedTables:
             anew = f"for a new snapshot of it, give {table.name} a new label in `resnapshot`"
             if followed.oid != table.oid:
                 raise SourceStopped(f"{table.name} was replaced by another table; {anew}")
-            if followed.leaves is None:  # An earlier version did not store these.
+            if followed.leaves is None:  # Older positions lack these fields.
                 followed.leaves, followed.horizon = leaves_of(table), look.horizon
                 followed.constraint = table.constraint[0]
             if followed.membership != look.memberships[table.name]:
@@ -145,7 +145,7 @@ class FollowedTables:
                 self.mark_stale(table.name, "its key has changed")
 
     def find_gaps(self, look: CatalogLook) -> None:
-        """Judge the rest, now that the stream has reached `look`."""
+        """Marks the tables stale that changed outside the stream. The stream must have reached `look`."""
         for table in look.found.tables if self._settings.snapshot != "never" else ():
             followed, skip = self._position.tables[table.name], self._settings.skip_truncates
             if followed.stale:
@@ -164,7 +164,7 @@ class FollowedTables:
             _log.warning(f"the source will take a new snapshot of {name}: {reason}")
 
     def begin(self, table: SourceTable, look: CatalogLook, lsn: int, *, complete: bool) -> FollowedTable:
-        """The state of a table whose changes count from `lsn` on."""
+        """Returns the initial state for a table whose changes are streamed from `lsn` on."""
         old, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
         new = FollowedTable(
             table.oid,
@@ -182,7 +182,7 @@ class FollowedTables:
         return new
 
     def _note_columns(self, table: SourceTable, followed: FollowedTable) -> None:
-        """A field whose column was renamed may still name a column of another table."""
+        """Raises SourceStopped if a masked column was renamed, as its old name may exist in another table."""
 
         def named(column: str) -> bool:
             return not set(self._fields) <= set(self._masking.unknown_fields([column]))
@@ -197,15 +197,15 @@ class FollowedTables:
             followed.known.update(table.names.values())
 
     def envelope(self, table: SourceTable) -> Envelope:
-        """For the rows of a snapshot."""
+        """Returns the envelope that converts the table's snapshot rows to records."""
         return self._envelope(table, table.columns, self._masking)
 
     def envelope_then(
         self, table: SourceTable, replica_identity: bytes, columns: list[Column], txid: int
     ) -> Envelope | None:
-        """For changes with the columns that the stream has announced. `table` may be ahead of them.
+        """Returns the envelope for changes with the stream's `columns`, which may be older than `table`.
 
-        None if the key of that time cannot be told. A new snapshot then replaces these changes.
+        Returns None if the key at that time is unknown. A new snapshot then replaces these changes.
         """
         followed = self._position.tables[table.name]
         key = _key_then(table, followed.key, replica_identity, columns, txid)
@@ -223,7 +223,7 @@ class FollowedTables:
             )
             for column in columns
         ]
-        # A name that the catalog has never shown may be that of a masked column during a migration.
+        # Mask columns that the catalog never showed: a migration may have briefly renamed a masked one.
         masking, known = self._masking, followed.known
         strange = [each.name for each in columns if each.name not in known and not each.left_out]
         if known and strange:
@@ -239,12 +239,12 @@ class FollowedTables:
 def _key_then(
     table: SourceTable, last: list[str], replica_identity: bytes, columns: list[Column], txid: int
 ) -> list[str] | None:
-    """The key of a change in the transaction `txid`. `last` is that of the change before."""
+    """Infers the key columns of a change in the transaction `txid`. `last` is the previous change's key."""
     identity = [column.name for column in columns if column.identity]
     made_by = table.constraint[1]
     after_migration = not made_by or 0 < (txid - made_by) % (1 << 32) < 1 << 31
     candidates = (table.key, last) if after_migration else (last, table.key)
-    if identity and replica_identity == b"d":  # The stream names the primary key, but not its order.
+    if identity and replica_identity == b"d":  # The stream gives the key's columns, but not their order.
         return next((key for key in candidates if set(key) == set(identity)), identity)
     if identity and replica_identity == b"i":
         return next((key for key in candidates if key and set(key) <= set(identity)), identity)

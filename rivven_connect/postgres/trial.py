@@ -1,4 +1,4 @@
-"""Tries a source's database and topics as its start would, but only reads."""
+"""A read-only dry run of a source's start, which checks its database, topics and permissions."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _FREE_SLOTS = "select current_setting('max_replication_slots')::int - count(*) f
 
 
 def try_source(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result]:
-    """Without `admin`, only the database is tried."""
+    """Yields the result of each check of a source. Without `admin`, only the database is checked."""
     try:
         try:
             yield from _try(name, source, admin)
@@ -57,7 +57,7 @@ def _try(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result
         if found.sets_tables or found.sets_options:
             verb = "alter" if found.has_publication else "create"
             yield "ok", f"the source will {verb} the publication {origin['publication']}"
-        slot = catalog.slot(origin["slot"])  # Before the position, which a running source only advances.
+        slot = catalog.slot(origin["slot"])  # Read before the position, which a running source may advance.
         yield from _try_slots(settings, catalog, origin["slot"], exists=slot is not None)
         if admin is None:
             return
@@ -129,7 +129,7 @@ def _exists(connection: Connection, topic: str) -> bool:
 
 
 def _position(connection: Connection, topic: str) -> SourcePosition | None:
-    """Unlike `Outbox.take_over`, this neither fences a running source nor writes a mark."""
+    """Reads the stored position. Unlike `Outbox.take_over`, it fences no source and writes no record."""
     if not _exists(connection, topic):
         return None
     end = offsets_at(connection, topic, [0], OffsetSpec.latest())[0]

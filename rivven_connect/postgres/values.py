@@ -1,4 +1,4 @@
-"""Turns the texts of PostgreSQL's values into what Debezium writes with its defaults. Pure."""
+"""Converts PostgreSQL's text values to the JSON values that Debezium writes by default. No I/O."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SESSION: Final = {
     "extra_float_digits": "3",
     "lc_monetary": "C",
 }
-"""The settings under which PostgreSQL must have written the texts."""
+"""The session settings that fix the text format of values, which this module's parsers rely on."""
 
 TYPES_QUERY: Final = """
 with recursive wanted(oid) as (
@@ -35,7 +35,7 @@ select oid, case when typtype = 'b' then typname::text else '' end, typbasetype,
     case when typoutput = 'pg_catalog.array_out'::regproc then typelem else 0 end, typdelim::text
 from pg_catalog.pg_type join wanted using (oid)
 """
-"""Takes a list of oids, and gives the rows for `types_of`: those types, and all that they are built on."""
+"""Takes a list of type OIDs. Returns the rows for `types_of`: those types, and their base and item types."""
 
 PLACEHOLDER: Final = "__debezium_unavailable_value"
 
@@ -47,7 +47,7 @@ class Unsent(Enum):
 
 
 UNCHANGED: Final = Unsent.UNCHANGED
-"""In place of a large value that an update has not touched, and that PostgreSQL therefore does not send."""
+"""Stands for a large (TOASTed) value that an update did not change, and that PostgreSQL does not send."""
 
 
 class Column(NamedTuple):
@@ -55,21 +55,21 @@ class Column(NamedTuple):
     type_oid: int
     type_modifier: int
     key: int = 0
-    """Its place in the key, from 1. It is 0 for other columns."""
+    """The column's position in the key, counted from 1. It is 0 for columns outside the key."""
     nullable: bool = True
     identity: bool = False
-    """Whether PostgreSQL sends it in old rows."""
+    """Whether the column is in the replica identity, so that PostgreSQL sends it in old rows."""
     left_out: bool = False
-    """Whether it is a generated column that the stream has and records do not."""
+    """Whether this is a generated column that is in the stream but omitted from records."""
 
 
 class Damaged(str):
-    """A text in which U+FFFD stands for bytes without a meaning. Two different keys could become equal."""
+    """A string in which U+FFFD replaces undecodable bytes. As a key, it could collide with another key."""
 
 
 class Type(NamedTuple):
     name: str = ""
-    """Empty unless it is a base type, because anybody can call an enum `date`."""
+    """The name of a base type, else empty, because a user's enum could also be named `date`."""
     base: int = 0
     base_modifier: int = -1
     item: int = 0
@@ -77,11 +77,11 @@ class Type(NamedTuple):
 
 
 class ValueForm(NamedTuple):
-    """How the values of one type are written."""
+    """How the values of one PostgreSQL type are converted to JSON."""
 
     convert: Convert
     zero: Any
-    """Stands for a value that is masked, or that is missing although it cannot be null."""
+    """The substitute for a masked value, or for a missing value of a NOT NULL column."""
     content: Literal["text", "document", "number", "other"] = "other"
     unchanged: Any = None
     item: ValueForm | None = None
@@ -93,7 +93,7 @@ def types_of(rows: Iterable[tuple[Any, ...]]) -> dict[int, Type]:
 
 
 def form_of(oid: int, modifier: int, types: Mapping[int, Type]) -> ValueForm:
-    """A type that is not known here keeps PostgreSQL's text, so nothing of it is lost."""
+    """Returns how to convert values of a type. An unknown type keeps PostgreSQL's text, losing nothing."""
     found = types.get(oid, Type())
     if found.base:
         return form_of(found.base, found.base_modifier if modifier < 0 else modifier, types)
@@ -107,7 +107,7 @@ def form_of(oid: int, modifier: int, types: Mapping[int, Type]) -> ValueForm:
 
 
 def _with_modifier(name: str, modifier: int) -> ValueForm | None:
-    """The types whose declared precision, scale or length changes their form."""
+    """Returns the form of a type whose declared precision, scale or length affects its JSON, else None."""
     if name == "numeric" and modifier >= 0:
         return ValueForm(_fixed_decimal, "AA==", "number")
     if name in ("bit", "varbit") and modifier == 1:
@@ -122,7 +122,7 @@ def _with_modifier(name: str, modifier: int) -> ValueForm | None:
 
 
 def array(convert: Convert, delimiter: str, text: str) -> list[Any]:
-    """Several dimensions become lists in lists. Bounds such as `[0:1]=` are dropped."""
+    """Parses an array literal. Dimensions become nested lists, and bounds such as `[0:1]=` are dropped."""
     lists: list[list[Any]] = [[]]
     pieces = rf"[{{}}]|{_QUOTED}|[^{{}}{re.escape(delimiter)}]+"
     for piece in re.findall(pieces, text[text.index("{") :], re.DOTALL):
@@ -151,19 +151,19 @@ def _base64(raw: bytes) -> str:
 
 
 def _float(text: str) -> float | str:
-    """JSON has no NaN and no infinities, so these stay texts."""
+    """Parses a float. NaN and the infinities stay strings, because JSON has no numbers for them."""
     number = float(text)
     return number if math.isfinite(number) else text
 
 
 def _unscaled(digits: str) -> str:
-    """The shortest two's complement, as in Kafka Connect's `Decimal`. `int` refuses very long texts."""
+    """Encodes digits like Kafka Connect's `Decimal`, in base64. `int` alone refuses very long strings."""
     number = int(digits) if len(digits) < 600 else int(Decimal(digits))
     return _base64(number.to_bytes(max(number, ~number).bit_length() // 8 + 1, signed=True))
 
 
 def _fixed_decimal(text: str) -> str | None:
-    """PostgreSQL writes as many decimals as the column's scale says. NaN becomes null."""
+    """Encodes a numeric with a declared scale, to which PostgreSQL has padded it. NaN becomes null."""
     return _unscaled(text.replace(".", "")) if text[-1].isdigit() else None
 
 
@@ -187,13 +187,13 @@ def _point(text: str) -> dict[str, Any]:
 
 
 def _year(text: str) -> tuple[int, str]:
-    """The year as astronomers count it, and what follows its hyphen."""
+    """Returns a date's astronomical year (1 BC is 0), and the rest of the text after the year."""
     year, _, rest = text.partition("-")
     return (1 - int(year), rest[:-3]) if rest.endswith(" BC") else (int(year), rest)
 
 
 def _date(text: str) -> int:
-    """Python's years end at 1 and 9999, but the calendar repeats itself after 400 years."""
+    """Returns the days since 1970. Python has only years 1 to 9999, so this uses the 400-year cycle."""
     if text in _ENDLESS_DAYS:
         return _ENDLESS_DAYS[text]
     year, rest = _year(text)
@@ -236,7 +236,7 @@ def _zoned_time(text: str) -> str:
 
 
 def _interval(text: str) -> int:
-    """A month counts as a twelfth of 365.25 days. What does not fit in 64 bits becomes the nearest end."""
+    """Returns an interval in microseconds, clamped to 64 bits. A month is a twelfth of 365.25 days."""
     if text in _ENDLESS_MICROSECONDS:
         return _ENDLESS_MICROSECONDS[text]
     total = 0
@@ -254,7 +254,7 @@ _EPOCH: Final = datetime(1970, 1, 1)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _DAY: Final = 86_400_000_000
 
-# These are the values that Debezium writes.
+# Debezium's values for infinite dates and timestamps.
 _ENDLESS_DAYS: Final = {"infinity": 2_146_033_979, "-infinity": -2_147_472_691}
 _ENDLESS_MILLISECONDS: Final = {"infinity": 9223372036825200000, "-infinity": -9223372036832400000}
 _ENDLESS_MICROSECONDS: Final = {"infinity": 2**63 - 1, "-infinity": -(2**63)}

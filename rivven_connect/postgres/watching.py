@@ -1,4 +1,4 @@
-"""Tells the runner what a source is doing, and how far its slot is behind the end of the database's log."""
+"""Sends the runner a source's status, and its slot's lag behind the end of the write-ahead log."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Say = Callable[[dict[str, Any]], None]
 
 @contextmanager
 def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceStatus]:
-    """The lag has its own thread and connection, so that it is measured while the source is stuck."""
+    """Reports the yielded status in the background. The lag is measured even while the source is stuck."""
     status, ended = SourceStatus(), Event()
     measuring = Thread(target=_measure, args=(name, settings, status, ended, say), daemon=True)
     Thread(target=_tell, args=(status, ended, say), daemon=True).start()
@@ -30,7 +30,7 @@ def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceS
         yield status
     finally:
         ended.set()
-        if status.state == "stopped":  # A source that stops at each start keeps the log, and must show that.
+        if status.state == "stopped":  # A stopped source's slot retains WAL, so report its lag once.
             measuring.join(_LAST_MEASUREMENT_S)
 
 
@@ -57,15 +57,15 @@ def _measure(name: str, settings: PostgresSettings, status: SourceStatus, ended:
                 if (found := _positions(database, settings.slot_of(name), status)) is not None:
                     say({"positions": found})
         except (psycopg2.Error, SourceStopped):
-            keep = False  # The source itself says what is wrong with the database.
-        # A source that tries again may lack just this one connection.
+            keep = False  # The source's own thread reports database errors.
+        # Release the connection while the source retries, because it may be failing for lack of one.
         if database is not None and (last or not keep or status.state == "retrying"):
             database.close()
             database = None
 
 
 def _positions(database: Database, slot: str, status: SourceStatus) -> tuple[int, int, float] | None:
-    """The end of the log, what the slot has confirmed, and the age of the transaction that is being sent."""
+    """Returns the WAL's end, the slot's confirmed LSN, and the current transaction's age in seconds."""
     end, now_s = database.log_end(), float(database.ask("select extract(epoch from now())")[0][0])
     if not (confirmed := (database.slot(slot) or {}).get("confirmed_flush_lsn")):
         return None

@@ -1,4 +1,4 @@
-"""Sends the rows of one table. A row that cannot become a record stops the source, or is recorded."""
+"""Sends one table's rows to its topic. A bad row stops the source, or is listed in the `skipped` topic."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from rivven_connect.postgres.envelope import BadRow, Change, Envelope, Row
 from rivven_connect.postgres.outbox import Outbox, RowsRefused, TableTopics
 
 _KEY_BYTES_MAX = 10_000
-"""A longer key is left out of the record of a skipped row, which must not be too large itself."""
+"""A longer key is omitted from a skipped row's record, so that this record is not too large itself."""
 
 _log = get_logger("rivven.connect")
 
 
 class TableWriter:
-    """`mark` tells a later run where to find a row that was refused. `origin` is as in `Envelope.records`."""
+    """Sends a table's rows. `mark` is a row's id for retries; `origin` is passed to `Envelope.records`."""
 
     def __init__(self, envelope: Envelope, topics: TableTopics, outbox: Outbox) -> None:
         self.envelope, self.topics, self._outbox = envelope, topics, outbox
         self._warned = False
 
     def write(self, mark: str, op: str, before: Row | None, after: Row | None, *origin: Any) -> None:
-        """Raises RowsRefused."""
+        """Sends the records of one change or snapshot row. Raises RowsRefused."""
         try:
             records = self._records(op, before, after, *origin)
         except Unwritable as fault:
@@ -57,7 +57,7 @@ class TableWriter:
             ) from None
 
     def _rest(self, op: str, before: Row | None, after: Row | None, *origin: Any) -> list[Change]:
-        """The old row may be the bad one, and the change that mends or deletes it must still arrive."""
+        """Returns a bad change's records without the old row's values, so a fix or delete still arrives."""
         if before is None or not self.envelope.keyed:
             return []
         before = self.envelope.only_key(before)
