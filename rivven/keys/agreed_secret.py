@@ -1,8 +1,8 @@
-"""A secret that is made when it is first needed, and that others rely on from then on.
+"""A secret that is generated on first use, and must not change unnoticed afterwards.
 
-Stored tokens of masks join only with those of the same secret, and runners have pinned the key that signs
-modules. The metadata therefore keeps the digest, also on a single node, and a node that has lost the secret
-refuses instead of making another.
+Stored mask tokens match only tokens made with the same secret, and runners pin the key that signs modules. So
+the metadata stores the secret's digest, even on a single node. A node that has lost the secret refuses to
+work instead of generating another.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ _BYTES: Final = 32
 
 
 class AgreedSecret:
-    """Belongs to the event loop. `value` is what this node has stored, or empty.
+    """A secret checked against its digest in the metadata. Use it only on the event loop.
 
-    `purpose` is what a node cannot do without it. `hand_over` gets both secrets before a rotation.
+    `value` is this node's stored copy, or empty. `purpose` completes the error "so it cannot ...".
+    `hand_over` is called with the old and the new secret before a rotation.
     """
 
     def __init__(
@@ -63,11 +64,11 @@ class AgreedSecret:
 
     @property
     def ready(self) -> bytes:
-        """What `get` would return at once, or else nothing."""
+        """The secret if this node has the cluster's current one, else empty. Unlike `get`, never waits."""
         return self._value if self.agreed == self._digest else b""
 
     async def get(self) -> bytes:
-        """The secret that all nodes use. Raises RivvenError."""
+        """Returns the secret that all nodes use, generating it if there is none. Raises RivvenError."""
         if self.agreed != self._digest:
             async with self._alone:
                 if not self.agreed:
@@ -83,7 +84,7 @@ class AgreedSecret:
         raise RivvenError(reason, ErrorCode.KAFKA_STORAGE_ERROR)
 
     async def rotate(self) -> None:
-        """Raises RivvenError."""
+        """Replaces the secret with a new random one on all nodes. Raises RivvenError."""
         async with self._alone:
             made = self._entropy(_BYTES)
             if self._hand_over is not None and self._value:
@@ -95,7 +96,7 @@ class AgreedSecret:
         try:
             await self._replace(self._value)
         except RivvenError as error:
-            if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS:  # Another node's secret is as good.
+            if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS:  # Another node was first: use its secret.
                 raise
 
     async def _replace(self, made: bytes) -> None:

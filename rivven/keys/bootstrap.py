@@ -56,7 +56,7 @@ class MetadataKey:
 
     @classmethod
     def load(cls, files: Files, path: str, provider: KeyProvider, cluster_id: str) -> MetadataKey | None:
-        """The key of an existing file, None without one. Raises KeyProviderError."""
+        """Unwraps the metadata key in `path`; None if the file is missing. Raises KeyProviderError."""
         content = _read(files, path)
         if content is None:
             return None
@@ -77,7 +77,7 @@ class MetadataKey:
     def load_or_create(
         cls, files: Files, path: str, provider: KeyProvider, cluster_id: str, entropy: Entropy
     ) -> MetadataKey:
-        """As `load`; makes key and file when there is none. Raises KeyProviderError."""
+        """Like `load`, but creates the key and its file if they are missing. Raises KeyProviderError."""
         found = cls.load(files, path, provider, cluster_id)
         if found is not None:
             return found
@@ -97,7 +97,7 @@ class MetadataKey:
         return self._derive(_JOURNAL)
 
     def secrets_key(self) -> bytes:
-        """The key of sealed secrets, 32 bytes."""
+        """The 32-byte key that encrypts the secrets in the key store."""
         return self._derive(_SECRETS)
 
     def backup_key(self) -> bytes:

@@ -17,7 +17,7 @@ class _Kept(NamedTuple):
 
 
 class DataKeys:
-    """Keeps at most `keys_max` sealers, and drops those unused for `lifetime_s`.
+    """Caches at most `keys_max` sealers (segment ciphers), and drops those unused for `lifetime_s`.
 
     OpenSSL overwrites the memory of a dropped key once no reader holds it.
     """

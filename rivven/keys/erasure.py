@@ -18,15 +18,15 @@ from uuid import UUID
 RECORD_VERSION: Final = 1
 
 SEGMENTS_LISTED_MAX: Final = 10_000
-"""Most segments that an erasure lists, which is about 1 MB of certificate.
+"""The most segments that an erasure certificate lists, which makes about 1 MB.
 
-A larger topic gets only sums by partition. The key store's state file can hold four times that.
+A larger topic gets only totals by partition. The key store's state file can hold four times that size.
 """
 
 FORMERLY_PLAIN_MAX: Final = 10_000
-"""Most once unencrypted segments that are listed for a topic, also about 1 MB of certificate.
+"""The most formerly unencrypted segments that a topic's certificate lists, which also makes about 1 MB.
 
-Further ones are only counted.
+Further such segments are only counted.
 """
 
 KIND: Final = "erasure"
@@ -44,7 +44,7 @@ class Step(StrEnum):
 
 
 class MalformedErasure(ValueError):
-    """A record that this version does not read."""
+    """A stored erasure record is damaged, or has a format that this version cannot read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,18 +69,18 @@ class FormerlyPlain:
 
 @dataclass(frozen=True, slots=True)
 class ErasedPartition:
-    """One partition and what it held. `segments` is empty when the topic has more than are listed."""
+    """An erased partition's totals and segments. `segments` is empty above `SEGMENTS_LISTED_MAX`."""
 
     partition: int
     segment_count: int
     stored_bytes: int
     plaintext_history: bool
-    """Some record of it was once stored unencrypted, or that cannot be excluded."""
+    """True if some record of the partition was, or may have been, stored unencrypted at any time."""
     segments: tuple[ErasedSegment, ...] = ()
     formerly_plain: tuple[FormerlyPlain, ...] = ()
-    """Once unencrypted segments that have been re-encrypted, as far as they are listed."""
+    """The listed segments that were once unencrypted and have since been re-encrypted."""
     formerly_plain_more: int = 0
-    """The number of such segments that are not listed."""
+    """The number of formerly unencrypted segments that did not fit into `formerly_plain`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,12 +116,12 @@ class Erasure:
     part_of: dict[str, Any] | None = None
     """In a cluster: the `certificate_id` of the whole erasure, and this `node`."""
     tenant: dict[str, Any] | None = None
-    """In the erasure of a tenant: its `name`, `key`, `topics` and `topic_count`, as the certificate has them.
+    """For a tenant's erasure: the tenant's `name`, `key`, `topics` and `topic_count`, for the certificate.
 
-    `topic` is then ``tenant:NAME``, and `topic_id` is null.
+    `topic` is then ``tenant:NAME``, and `topic_id` is the nil UUID.
     """
     remote: dict[str, Any] | None = None
-    """With a bucket: what the certificate says under `remote`."""
+    """The certificate's `remote` field, which describes the data in the bucket. None without one."""
 
     @property
     def topic_ids(self) -> tuple[UUID, ...]:
@@ -137,12 +137,12 @@ class Erasure:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The named keys whose KEKs are replaced."""
+        """The key names whose KEKs this erasure replaces and destroys."""
         return tuple(dict.fromkeys(kek.name for kek in self.old_keks))
 
     @property
     def old_ids(self) -> frozenset[str]:
-        """The KEKs that must wrap nothing before any of them is destroyed."""
+        """The ids of the KEKs to destroy. None is destroyed while any of them still wraps a key."""
         return frozenset(kek.key_id for kek in self.old_keks)
 
     @property
@@ -151,12 +151,12 @@ class Erasure:
         return self.step in (Step.REWRAPPED, Step.DESTROYED)
 
     def ids_of(self, name: str) -> frozenset[str]:
-        """The old KEKs of one named key."""
+        """Returns the ids of the KEKs to destroy that belong to the key name `name`."""
         return frozenset(kek.key_id for kek in self.old_keks if kek.name == name)
 
     @property
     def pending_until_ms(self) -> int | None:
-        """When the last old KEK will be gone; None when the provider confirmed all of them."""
+        """When the provider will destroy the last old KEK; None if no destruction is delayed."""
         return max((kek.until_ms for kek in self.old_keks if kek.until_ms is not None), default=None)
 
     def at(self, step: Step) -> Erasure:
@@ -164,7 +164,7 @@ class Erasure:
         return replace(self, step=step)
 
     def with_destroyed(self, key_id: str, until_ms: int | None) -> Erasure:
-        """A copy with the provider's answer for one old KEK."""
+        """Returns a copy in which one old KEK is marked as destroyed, or as scheduled for `until_ms`."""
         keks = tuple(
             replace(kek, done=True, until_ms=until_ms) if kek.key_id == key_id else kek
             for kek in self.old_keks
@@ -173,14 +173,14 @@ class Erasure:
 
 
 class ErasurePlan(NamedTuple):
-    """A node's part of an erasure, before the provider was asked for the KEKs of these key names."""
+    """A node's part of an erasure, before the KEKs of the key `names` were looked up at the provider."""
 
     erasure: Erasure
     names: tuple[str, ...]
 
 
 def remote_facts(key_ids: Iterable[str], plain_objects: bool) -> dict[str, Any] | None:
-    """The part of `Erasure.remote` that only the topic's metadata knows. None if it never had an object."""
+    """Returns the metadata's share of `Erasure.remote`. None if the topic never had data in the bucket."""
     facts = {"remote_keys": sorted(key_ids), "plain_objects": plain_objects}
     return facts if any(facts.values()) else None
 
@@ -195,7 +195,7 @@ def partition_of(index: int, plaintext_history: bool, segments: Iterable[ErasedS
 def with_formerly_plain(
     partition: ErasedPartition, known: Iterable[FormerlyPlain], more: int
 ) -> ErasedPartition:
-    """Add the segments that were once unencrypted to the partition, except those that still are."""
+    """Adds the formerly unencrypted segments to `partition`, omitting any that are still unencrypted."""
     present = {segment.base_offset for segment in partition.segments if segment.topic_key_id is None}
     rewritten = tuple(segment for segment in known if segment.base_offset not in present)
     return replace(
@@ -215,7 +215,7 @@ def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...
 
 
 def encode(erasure: Erasure) -> dict[str, Any]:
-    """The record as plain values, as the key store keeps them."""
+    """Converts an erasure to the JSON values that the key store saves."""
     fields = {"kind": KIND, "version": RECORD_VERSION, **asdict(erasure)}
     for optional in "part_of", "tenant", "remote":
         if fields[optional] is None:

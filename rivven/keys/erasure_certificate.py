@@ -25,7 +25,7 @@ from rivven.keys.erasure import Erasure
 FORMAT: Final = "rivven-erasure-certificate"
 VERSION: Final = 1
 CLUSTER_VERSION: Final = 2
-"""The version of a cluster's certificate and its parts. An older reader would take one part for the whole."""
+"""The version of cluster certificates and parts, so that no older reader takes a part for the whole."""
 CERTIFICATE_BYTES_MAX: Final = 64 << 20
 """The size limit keeps a wrong file from filling the memory. The largest certificate has about 3 MB."""
 
@@ -88,7 +88,7 @@ class Verified(NamedTuple):
 
 
 def certificate_of(erasure: Erasure, key_id: str, sign: Sign) -> bytes:
-    """The signed certificate of an erasure whose keys are destroyed; the same bytes each time."""
+    """Returns the signed certificate of an erasure whose keys are destroyed. It is deterministic."""
     fields = _fields(erasure)
     fields = fields if erasure.tenant is None else of_tenant(fields, erasure.tenant)
     return signed(with_remote(fields, erasure.remote), key_id, sign)
@@ -97,8 +97,9 @@ def certificate_of(erasure: Erasure, key_id: str, sign: Sign) -> bytes:
 def completion_of(
     pending: dict[str, Any], certificate_id: str, completed_ms: int, key_id: str, sign: Sign
 ) -> bytes:
-    """The signed certificate that completes a `pending` one, whose fields it repeats, once the provider has
-    destroyed the last key. It refers to the first one, which is unchanged."""
+    """Returns the signed certificate that completes a `pending` one after its last KEK is destroyed. It
+    repeats the pending certificate's fields and refers to it; that certificate stays unchanged.
+    """
     keks = [{**key, "destroyed": True} for key in pending["key_encryption_keys"]]
     fields = {
         **pending,
@@ -124,7 +125,7 @@ def signed(fields: dict[str, Any], key_id: str, sign: Sign) -> bytes:
 
 
 def canonical(fields: dict[str, Any]) -> bytes:
-    """The bytes that are signed."""
+    """Returns the canonical JSON of a certificate's fields, which is what the signature covers."""
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode("ascii")
 
 
@@ -150,7 +151,7 @@ def verify(content: bytes, public_pem: bytes) -> Verified:
 
 
 def verify_whole(content: bytes, public_pem: bytes) -> Verified:
-    """Like `verify`, but checks each part of a cluster's certificate too, and refuses a part by itself."""
+    """Like `verify`, but also checks each node's part of a cluster certificate, and refuses a lone part."""
     whole = verify(content, public_pem)
     fields = whole.fields
     if fields["version"] == VERSION:
@@ -184,7 +185,7 @@ def key_id_of(raw: bytes) -> str:
 
 
 def of_tenant(fields: dict[str, Any], tenant: dict[str, Any], *, statement: str = "") -> dict[str, Any]:
-    """The fields of a certificate, with what they say of a tenant. Only the whole lists the topics."""
+    """Adds a tenant's details to a certificate's fields. A node's part omits the list of topics."""
     return {
         **fields,
         "tenant": {"name": tenant["name"], "key": tenant["key"]},
@@ -196,7 +197,7 @@ def of_tenant(fields: dict[str, Any], tenant: dict[str, Any], *, statement: str 
 
 
 def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[str, Any]:
-    """The fields of a certificate, with what they say of the bucket."""
+    """Adds the statement and the limits about the bucket's objects to a certificate's fields."""
     if remote is None:
         return fields
     place = f"s3://{remote['bucket']}/{remote['prefix']}" if remote["bucket"] else "the former bucket"

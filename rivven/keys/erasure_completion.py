@@ -1,4 +1,4 @@
-"""Completes erasure certificates that were pending, once the provider has destroyed the last key.
+"""Completes pending erasure certificates, once the provider has destroyed their last KEK.
 
 It runs on the event loop and only polls. A cancelled destruction is reported but not requested again, because
 the person who cancelled it at the provider had a reason.
@@ -32,13 +32,13 @@ LIST_SECONDS: Final = 10.0
 """How long a listing of certificates waits for a poll, and how old the last poll may be."""
 
 ASKED_MAX: Final = 1_000
-"""Most KEKs in one poll, which is as many as the key store remembers. Those due first are polled first."""
+"""The most KEKs in one poll, which equals the size of the KEK history. Those due first are polled first."""
 
 _log = logging.getLogger("rivven.keys")
 
 
 class ErasureCompletion:
-    """Follows certificates that are pending."""
+    """Polls the key provider for the KEKs of pending erasure certificates, and completes them."""
 
     def __init__(
         self,
@@ -60,13 +60,13 @@ class ErasureCompletion:
         """The poll that all listings share, so that polls of a slow provider do not pile up."""
         self._looked_at: float | None = None
         self._problems: dict[str, str] = {}
-        """By certificate id: why waiting will not complete the certificate."""
+        """By certificate id: why a pending certificate will not complete without intervention."""
         self.pending = 0
         """The number of pending certificates at the last poll."""
 
     @property
     def called_off(self) -> int:
-        """The pending certificates that will not complete without intervention."""
+        """The number of pending certificates that will not complete without intervention."""
         return len(self._problems)
 
     async def follow(self) -> None:
@@ -76,7 +76,7 @@ class ErasureCompletion:
             await asyncio.sleep(CHECK_SECONDS)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
-        """Every certificate. Polls first unless that was just done. Raises KeyProviderError."""
+        """Lists all certificates, after polling the provider if that is due. Raises KeyProviderError."""
         now = self._clock.monotonic()
         if self._looked_at is None or now - self._looked_at >= LIST_SECONDS:
             if self._listed is None or self._listed.done():

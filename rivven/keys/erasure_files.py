@@ -35,22 +35,22 @@ KEKS_MAGIC: Final = b"RVKH"
 PLAIN_MAGIC: Final = b"RVKP"
 PLAN_MAGIC: Final = b"RVKE"
 KEKS_MAX: Final = 1_000
-"""Most KEKs in the history: one a day for three years.
+"""The most KEKs in the history, enough for one a day for nearly three years.
 
-Even with the longest ids the file stays readable. Beyond the limit the oldest are forgotten.
+Even with the longest ids the file stays within its size limit. Beyond this number the oldest are forgotten.
 """
 
 CERTIFICATES_MAX: Final = 100_000
 """Most certificates that a listing reads."""
 
 PlainSegments = dict[int, tuple[tuple[FormerlyPlain, ...], int]]
-"""By partition: the segments listed, and how many more there were."""
+"""By partition: the listed formerly unencrypted segments, and the number of unlisted ones."""
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 class ErasureFiles:
-    """Every call blocks, and a change is durable when the call returns."""
+    """The erasure records in the key store. Every call blocks, and a change is durable when it returns."""
 
     def __init__(self, files: Files, store: KeyStore) -> None:
         self._files = files
@@ -139,8 +139,9 @@ class ErasureFiles:
         return [replace(entry, completed_by=completed.get(entry.id, "")) for entry in found]
 
     def pending_certificates(self) -> dict[str, dict[str, Any]]:
-        """The fields of certificates that are pending and that none completes, by id; signatures are not
-        checked. Raises KeyProviderError."""
+        """Returns, by id, the fields of the pending certificates that have no completion yet. Signatures are
+        not checked. Raises KeyProviderError.
+        """
         found = {}
         for entry in self.certificates():
             if entry.state == PENDING and not entry.completed_by:
@@ -178,7 +179,7 @@ class ErasureFiles:
     def _path(self, certificate_id: str) -> str:
         return f"{self._certificates}/{certificate_id}.json"
 
-    # -- segments once in plain ------------------------------------------------------------------------------
+    # -- formerly unencrypted segments -----------------------------------------------------------------------
 
     def plain_segments(self, topic_id: UUID) -> PlainSegments:
         """The segments of a topic that were once unencrypted. Raises KeyProviderError."""
@@ -199,7 +200,7 @@ class ErasureFiles:
             raise KeyFileRefused(f"{path}: does not hold a list of plain segments") from None
 
     def remember_plain(self, topic_id: UUID, found: Mapping[int, Collection[FormerlyPlain]]) -> None:
-        """Add segments of a topic, durably; those known already are not added. Raises KeyProviderError."""
+        """Durably records a topic's unencrypted segments, skipping known ones. Raises KeyProviderError."""
         known = self.plain_segments(topic_id)
         room = FORMERLY_PLAIN_MAX - sum(len(listed) for listed, _ in known.values())
         changed = dict(known)
@@ -221,7 +222,7 @@ class ErasureFiles:
             key_file.replace(self._files, f"{self._plain}/{topic_id}", PLAIN_MAGIC, payload)
 
     def forget_plain(self, besides: Collection[UUID]) -> None:
-        """Remove the lists of all topics but these. Raises KeyProviderError."""
+        """Removes the lists of unencrypted segments, except for `besides`. Raises KeyProviderError."""
         with disk_failures(self._plain):
             names = self._files.list(self._plain) if self._files.exists(self._plain) else []
         kept = {str(topic_id) for topic_id in besides}
@@ -229,7 +230,7 @@ class ErasureFiles:
             if name.removesuffix(".tmp") not in kept:
                 key_file.remove(self._files, f"{self._plain}/{name}")
 
-    # -- KEKs once used --------------------------------------------------------------------------------------
+    # -- the history of KEKs ---------------------------------------------------------------------------------
 
     def keks(self) -> dict[str, str]:
         """Map each KEK id to its key name, the oldest first. Raises KeyProviderError."""
@@ -244,7 +245,7 @@ class ErasureFiles:
 
     def remember_keks(self, found: Mapping[str, str]) -> dict[str, str]:
         """Add KEKs durably and return all known ones. Raises KeyProviderError."""
-        with self._keks_changing:  # lists and rotations run on threads of their own: no change may be lost
+        with self._keks_changing:  # Listings and rotations update the history from different threads.
             known = self.keks()
             if found.keys() <= known.keys():
                 return known

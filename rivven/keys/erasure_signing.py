@@ -30,8 +30,7 @@ _SEED_BYTES = 32
 
 
 class ErasureSigning:
-    """Signs with the present key, which is made at the first use. Safe to use from several threads. Raises
-    KeyProviderError."""
+    """Signs certificates with the current key, created on first use. Thread-safe. Raises KeyProviderError."""
 
     def __init__(self, kept: Secrets, entropy: Callable[[int], bytes]) -> None:
         self._secrets = kept
@@ -67,7 +66,7 @@ class ErasureSigning:
         return completion_of(fields, certificate_id, completed_ms, key_id, key.sign)
 
     def public_keys(self) -> list[PublicKey]:
-        """The present key first, then those before it."""
+        """Returns the public keys that verify certificates: the current key first, then the former ones."""
         with self._lock:
             current = self._publish(self._load())
             old = sorted(self._secrets.public.all(ERASURE_SIGNING).items())
@@ -77,7 +76,7 @@ class ErasureSigning:
         ]
 
     def rotate(self) -> PublicKey:
-        """Sign with another key from now on; the public half of the old one stays."""
+        """Replaces the signing key and returns the new public key. The old public key is kept."""
         with self._lock:
             self._publish(self._load())
             return self._publish(_private(self._secrets.rotate(ERASURE_SIGNING, self._seed)))

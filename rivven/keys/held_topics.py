@@ -1,14 +1,14 @@
-"""Keeps the keys of topics in memory, and asks the provider again for those it could not open.
+"""Holds topics' keys in memory, and retries the key provider for keys that it could not unwrap.
 
 It runs on the event loop and calls the provider and the disk on a few threads. A topic's keys change only
 under its lock, and are used only once they are durable.
 
-A topic gets its first keys only if it has no sealed segment. A sealed segment without keys means that the
-topic was shredded or that the wrong key store was restored. New keys, and the data written under them, would
-be lost when the right key store comes back.
+A topic gets its first keys only if it has no sealed (encrypted) segment. A sealed segment without keys means
+that the topic was shredded or that the wrong key store was restored. New keys, and the data written under
+them, would be lost when the right key store comes back.
 
-A topic that is empty when it gets its first keys is marked as having only sealed segments. The log begins no
-plain segment while that mark exists or is being written, so the mark must be removed first.
+A topic that is empty when it gets its first keys is flagged `only_sealed`. The log begins no plain segment
+while that flag is set or being written, so the flag must be cleared first.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class HeldTopic:
 
     @property
     def settled(self) -> bool:
-        """Whether there is nothing to ask the provider for."""
+        """Whether the topic's keys are loaded and match its settings, so that nothing needs a retry."""
         if self.wiped:
             return True
         if self.file_error:
@@ -122,12 +122,13 @@ class HeldTopic:
 
     @property
     def may_begin_plain(self) -> bool:
-        """Whether a new plain segment is safe from being treated as forged. False if the topic's key file
-        cannot be read, because it may carry the mark."""
+        """Whether a new plain segment would not be taken for a forgery. False if the topic's key file is
+        unreadable, because it may have `only_sealed` set.
+        """
         return not (self.only_sealed or self.plain_checks or self.file_error)
 
     def may_use(self, keys: Container[str] | None) -> bool:
-        """Whether one of these key names or KEKs may wrap its keys. None stands for all."""
+        """Whether any of `keys` (key names or KEK ids; None for all) may wrap this topic's keys."""
         if keys is None or self.file_error:
             return True
         stored = () if self.stored is None else (self.stored.key_name, self.stored.wrapped.key_id)
@@ -151,7 +152,7 @@ class HeldTopic:
 
 
 class HeldTopics:
-    """Every topic of the key store, by id in `topics`."""
+    """The in-memory key state of every topic in the key store, by topic id in `topics`."""
 
     def __init__(
         self,
@@ -170,11 +171,11 @@ class HeldTopics:
         self.abandoned_keks: frozenset[str] = frozenset()
         """The KEKs from which a rewrap has moved all keys, and which may be destroyed next.
 
-        They wrap nothing again, even if a server of the provider has not heard of the rotation yet. A KEK
+        A key wrapped with one of them is refused, in case a provider's server has missed the rotation. A KEK
         leaves this set when a rewrap finds that it is the newest.
         """
         self.before_first_key: Callable[[str], Awaitable[None]] | None = None
-        """Gets the key name of a topic that is about to get its first keys."""
+        """A hook that is called with a topic's key name just before the topic gets its first keys."""
         self.store = store
         self.provider = provider
         self._context = context
@@ -188,7 +189,7 @@ class HeldTopics:
         self._retrying = False
 
     async def load(self) -> None:
-        """Read the key store; nothing is asked of the provider. Raises KeyProviderError."""
+        """Reads the wrapped keys from the key store, without unwrapping them. Raises KeyProviderError."""
         stored, refused = await self.run(self.store.topics)
         for topic_id, topic in stored.items():
             self.topics[topic_id] = HeldTopic(topic_id, topic)
@@ -212,16 +213,16 @@ class HeldTopics:
         return [topic for topic in self.topics.values() if not topic.settled]
 
     def held(self, topic_id: UUID) -> HeldTopic:
-        """The state of a topic, which is empty on first use."""
+        """Returns a topic's key state, creating an empty one on first use."""
         topic = self.topics.get(topic_id)
         if topic is None:
             topic = self.topics[topic_id] = HeldTopic(topic_id)
         return topic
 
-    # -- one topic; its lock is held -------------------------------------------------------------------------
+    # -- one topic, whose lock the caller holds --------------------------------------------------------------
 
     async def _read_again(self, topic: HeldTopic) -> None:
-        """Read a key file again that was refused or missing. Raises KeyProviderError."""
+        """Re-reads a topic's key file if it was invalid or missing before. Raises KeyProviderError."""
         if (topic.file_error or topic.keys_lost) and topic.ring is None:
             topic.stored = await self.run(lambda: self.store.read_topic(topic.topic_id))
             topic.file_error = ""
@@ -259,8 +260,9 @@ class HeldTopics:
         *,
         only_sealed: bool = False,
     ) -> None:
-        """Wrap and store a topic's keys, and start using them. `only_sealed` applies to its first keys; later
-        keys keep the existing mark. Raises KeyProviderError."""
+        """Wraps and stores a topic's keys, and starts using them. `only_sealed` is for a topic's first keys;
+        later keys keep the existing flag. Raises KeyProviderError.
+        """
         rewriting = topic.stored is not None and topic.stored.rewriting
         only_sealed = only_sealed or topic.only_sealed
         context = self._context.topic(topic.topic_id)
@@ -291,12 +293,14 @@ class HeldTopics:
             old.wipe()
 
     async def _settle(self, topic: HeldTopic, *, unwritten: bool) -> None:
-        """`unwritten` means that the topic has no data and gets no plain segment until this returns."""
+        """Loads or creates a topic's keys. `unwritten` means that the topic has no data, and gets no plain
+        segment until this returns.
+        """
         async with topic.lock:
             if topic.wiped:
                 return
             await self._read_again(topic)
-            if topic.writes_plain:  # needs no provider
+            if topic.writes_plain:  # Clearing the flag needs no provider, so do it first.
                 await self.mark_only_sealed(topic, False)
             await self.open_ring(topic)
             key_name, stored, ring = topic.configured_key, topic.stored, topic.ring
@@ -319,13 +323,13 @@ class HeldTopics:
                 await self.store_ring(topic, ring, key_name, stored.created_ms)
             topic.failure = ""
             topic.keys_lost = False
-            if topic.writes_plain:  # it became plain during the call to the provider
+            if topic.writes_plain:  # Encryption was turned off during the call to the provider.
                 await self.mark_only_sealed(topic, False)
 
     async def start_over(self, topic: HeldTopic) -> bool:
-        """Give new keys to a topic whose keys are lost; False if they are not. The caller holds its lock.
+        """Gives new keys to a topic whose keys are lost, and returns False if they are not lost.
 
-        Raises KeyProviderError.
+        The caller holds the topic's lock. Raises KeyProviderError.
         """
         await self.open_ring(topic)
         if not topic.keys_lost or topic.stored is not None or topic.configured_key is None:
@@ -363,7 +367,7 @@ class HeldTopics:
         return outage
 
     async def _try_to_settle(self, topics: Sequence[HeldTopic]) -> None:
-        # Do this first for all topics, because an unreachable provider stops the next step.
+        # Clear `only_sealed` for all plain topics first: a provider outage stops the next step early.
         await self.concurrently(
             [topic for topic in topics if topic.writes_plain and topic.only_sealed], self._allow_plain
         )
@@ -391,11 +395,11 @@ class HeldTopics:
     async def _allow_plain(self, topic: HeldTopic) -> None:
         async with topic.lock:
             if topic.writes_plain and not topic.wiped:
-                with suppress(KeyProviderError):  # settling the topic meets this error again and records it
+                with suppress(KeyProviderError):  # `_settle` gets the same error, and records it.
                     await self.mark_only_sealed(topic, False)
 
     async def _find_lost_and_empty(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
-        """Mark the topics that once had keys but now have none, and return those with no data on disk.
+        """Sets `keys_lost` on topics with sealed segments but no keys. Returns those with no data on disk.
 
         Raises ProviderUnavailable.
         """
@@ -451,7 +455,7 @@ class HeldTopics:
 
 
 def _former_names(topic: HeldTopic, key_name: str) -> tuple[str, ...]:
-    """The key names whose KEKs wrapped the topic's keys before this one. Raises KeyRefused."""
+    """Returns the other key names that have wrapped the topic's keys so far. Raises KeyRefused."""
     if topic.being_shredded:
         raise KeyRefused("the topic is being shredded, so its keys are not wrapped again")
     stored = topic.stored

@@ -12,7 +12,7 @@ from rivven_keys.provider import KekInfo
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """Segments and their bytes on the disk."""
+    """A number of segments, and their total size on disk."""
 
     segments: int = 0
     stored_bytes: int = 0
@@ -26,18 +26,18 @@ NOTHING = Stored()
 
 @dataclass(frozen=True, slots=True)
 class TopicKeyUse:
-    """One topic: which keys it has and what is sealed under them."""
+    """One topic's keys, and how much data is encrypted under each."""
 
     topic: str
     topic_id: UUID
     key_name: str
-    """The named KEK of its `encryption.key`; "" is the configured default."""
+    """The topic's `encryption.key`, which names its KEK; "" is the configured default."""
     encrypted: bool
     """Whether new segments are sealed."""
     newest: str | None
-    """Id of the topic key of new segments, hex; None while it has none."""
+    """The hex id of the topic key for new segments; None while the topic has no keys."""
     keks: Mapping[str, str]
-    """Topic key id, hex, to the id of the KEK that wraps it."""
+    """Maps each topic key's hex id to the id of the KEK that wraps it."""
     sealed: Mapping[str | None, Stored]
     """Maps each topic key id to the data sealed under it. None stands for unencrypted data."""
     plaintext_history: bool
@@ -47,12 +47,12 @@ class TopicKeyUse:
     only_sealed: bool = False
     """True if every segment is known to be sealed, so that a plain one is refused."""
     remote_keys: tuple[str, ...] = ()
-    """The ids of the keys of its objects in the bucket."""
+    """The ids of the remote keys, which encrypt the topic's objects in the bucket."""
     plain_objects: bool = False
 
     @property
     def total(self) -> Stored:
-        """All segments."""
+        """The number and size of all the topic's segments, encrypted or not."""
         return sum(self.sealed.values(), NOTHING)
 
     @property
@@ -117,7 +117,7 @@ class KeyInventory:
 
     @property
     def older_keys(self) -> int:
-        """Topic keys that rewrapping would move."""
+        """The number of topic keys under a KEK that is no longer current, which a rewrap would move."""
         return sum(kek.topic_keys for kek in self.keks if not kek.current)
 
 
@@ -128,8 +128,9 @@ def take_inventory(
     topics: Iterable[TopicKeyUse],
     metadata_kek: str,
 ) -> KeyInventory:
-    """`described` holds the provider's KEKs by key name. `known` maps the id of every KEK ever used here to
-    its name. A KEK that the provider no longer lists is shown if something depends on it."""
+    """Totals the key use by KEK. `described` has the provider's KEKs by key name; `known` maps every KEK id
+    ever used here to its name. A KEK that the provider no longer lists is shown if it is in use.
+    """
     found = tuple(topics)
     keys: Counter[str] = Counter()
     topic_count: Counter[str] = Counter()

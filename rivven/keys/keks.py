@@ -23,7 +23,7 @@ _log = logging.getLogger("rivven.keys")
 
 
 class Keks:
-    """The KEKs that wrap the topic keys and the metadata key. Belongs to the event loop."""
+    """Manages the KEKs that wrap the topic keys and the metadata key. Use it only on the event loop."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Keks:
         return self._topic_keys.kek_ids(besides)
 
     async def described(self, names: Sequence[str] | None = None) -> dict[str, list[KekInfo]]:
-        """The provider's KEKs by name; a name it does not know has none. Raises KeyProviderError."""
+        """Returns the provider's KEKs by key name; none for an unknown name. Raises KeyProviderError."""
         found = {}
         for name in self.names() if names is None else names:
             try:
@@ -77,7 +77,7 @@ class Keks:
                 except KeyRefused:
                     if not name:
                         raise
-                    continue  # One withdrawn key must not hide the others.
+                    continue  # A key name whose access was withdrawn must not hide the others.
                 found[name] = [KekInfo(current, None, "enabled", True)]
         return found
 
@@ -101,7 +101,7 @@ class Keks:
             for info in infos
             if info.state != "destroyed"
         }
-        return await asyncio.to_thread(self._files.remember_keks, found) | found  # The history is bounded.
+        return await asyncio.to_thread(self._files.remember_keks, found) | found  # The history may drop some.
 
     async def rotate(self, name: str) -> Rotated:
         """Create a KEK for a name and use it at once. The name may be new if the provider supports that.
@@ -123,9 +123,9 @@ class Keks:
         return Rotated(name, made, previous, older)
 
     async def rewrap(self, only: Container[str] | None = None) -> None:
-        """Wrap everything under the newest KEK of its name. Raises KeyProviderError if any key fails.
+        """Wraps every key under the newest KEK of its key name. Raises KeyProviderError if any key fails.
 
-        `only` are key names and ids of KEKs. Topics that use none of them are left alone.
+        `only` holds key names and KEK ids. Topics that use none of them are skipped.
         """
         report = await self.rewrap_all(only)
         if report.failed:
@@ -149,7 +149,7 @@ class Keks:
         return self._topic_keys.waiting(only)
 
     def topics_under(self, name: str) -> list[UUID]:
-        """The topics whose keys a name wraps, or is about to."""
+        """Returns the topics whose keys are, or will be, wrapped under the key name `name`."""
         return self._topic_keys.under(name)
 
     async def forget(self, topic_id: UUID) -> None:

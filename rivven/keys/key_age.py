@@ -50,7 +50,7 @@ class KeyAge:
         self._exclusive = exclusive
         self._rewrap = rewrap
         self.own_days: Callable[[], Mapping[str, int]] | None = None
-        """Gives the key names that have a limit of their own, as those of tenants may."""
+        """Returns the rotation period in days of each key name that has its own, such as a tenant's."""
 
     async def follow(self) -> None:
         """Check the ages periodically. Returns at once if there is no limit."""
@@ -77,7 +77,7 @@ class KeyAge:
             name for name in described if due({name: described[name]}, own.get(name, self._days), now_ms)
         ]
         made = []
-        if names or self._keks.behind(described):  # a crash or a failure may have come before the rewrap
+        if names or self._keks.behind(described):  # An earlier rotation may lack its rewrap.
             with self._exclusive("a rotation by age"):
                 for name in names:
                     try:

@@ -8,8 +8,9 @@ from rivven_keys.key_file import *  # noqa: F403
 
 
 class PrivateOsFiles(OsFiles):
-    """The real file system, for keys. It does not open a file that other users can read or write. It takes no
-    lock, and so changes nothing, in a directory where other users can create files."""
+    """The real file system, for key files. It refuses to open a file that other users can read or write, and
+    to lock (and so to change) a directory in which other users can create files.
+    """
 
     def lock(self, path: str) -> Lock | None:
         check_directory_of(path)

@@ -47,13 +47,13 @@ from rivven.telemetry import Metrics
 from rivven_keys.provider import KeyGone, KeyRefused
 
 UPLOAD_SECONDS = 20.0
-"""How long a rewrap waits for the backup of the key store, before which no KEK is called retirable."""
+"""How long a rewrap waits for the key store's backup, without which no KEK is reported as retirable."""
 
 _log = logging.getLogger("rivven.keys")
 
 
 class KeyOperations:
-    """Runs the operations of `rivven keys` on this node. It belongs to the event loop."""
+    """Runs the operations of `rivven keys` on this node. Use it only on the event loop."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class KeyOperations:
         )
 
     async def start(self) -> None:
-        """Resume the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
+        """Resumes an interrupted erasure, and starts the background tasks. Raises KeyProviderError."""
         # An older copy of the data directory may lack topics, so also keep every topic that has keys.
         here = {*self._metadata.image.topics_by_id, *self._topic_keys.stored()}
         await asyncio.to_thread(self._files.forget_plain, here)
@@ -125,9 +125,9 @@ class KeyOperations:
     async def _issued(self) -> None:
         """Update the metrics after a certificate was issued."""
         await self._uses.count()
-        self._tasks.spawn(self.completion.look(), "completion of erasures")  # shredding need not wait
+        self._tasks.spawn(self.completion.look(), "completion of erasures")  # In the background.
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------
 
     @property
     def running(self) -> Erasure | None:
@@ -144,7 +144,7 @@ class KeyOperations:
         return await self._uses.inventory()
 
     def progress(self) -> Sequence[RewriteProgress]:
-        """Topics whose re-encryption was asked for since the start, or before and not finished."""
+        """Returns the progress of every re-encryption that is unfinished, or has run in this process."""
         asked = set(self._topic_keys.rewriting())
         found = (
             self._progress(topic, topic.topic_id in asked)
@@ -153,7 +153,7 @@ class KeyOperations:
         return list(filter(None, found))
 
     def _progress(self, topic: Topic, asked: bool) -> RewriteProgress | None:
-        """That of the segments and of the pieces in the bucket together."""
+        """Returns a topic's combined re-encryption progress, of local segments and pieces in the bucket."""
         local = self._reencryptor.progress(topic.topic_id) or (ReencryptionProgress() if asked else None)
         parts = list(filter(None, (local, self._copies.resealed(topic.topic_id))))
         if not parts:
@@ -170,7 +170,7 @@ class KeyOperations:
     async def rewrites(self) -> Sequence[RewriteProgress]:
         return self.progress()
 
-    # -- changing --------------------------------------------------------------------------------------------
+    # -- rotation and re-encryption --------------------------------------------------------------------------
 
     async def rotate(self, name: str) -> Rotated:
         """Create a KEK and use it at once. Raises RivvenError."""
@@ -210,7 +210,8 @@ class KeyOperations:
                 await self._topic_keys.renew(found.topic_id)
             await self._reencryptor.request(found.topic_id)
             image = self._metadata.image
-            if found.topic_id in image.remote_keys and not image.nodes.by_id:  # A cluster's order does this.
+            # In a cluster, the `reencrypt` order renews the remote key.
+            if found.topic_id in image.remote_keys and not image.nodes.by_id:
                 await self._metadata.submit(RenewRemoteKey(found.topic_id))
         progress = self._progress(found, asked=True)
         assert progress is not None
@@ -230,10 +231,10 @@ class KeyOperations:
         await asyncio.to_thread(self._files.remember_plain, topic.topic_id, plain)
 
     async def start_over(self, topic: str) -> str:
-        """Give new keys to a topic whose keys are lost. Its existing records stay unreadable.
+        """Gives new keys to a topic whose keys are lost. Its existing records stay unreadable.
 
-        In a coordinator's topic they are deleted, because its partitions must be read from the beginning.
-        Returns the id of the current topic key. Raises RivvenError.
+        In a coordinator's topic those records are deleted, because its partitions are read from the
+        beginning. Returns the id of the current topic key. Raises RivvenError.
         """
         found = self._topic(topic)
         if not self._metadata.topic_config(found).encryption_enabled:
@@ -250,7 +251,7 @@ class KeyOperations:
         _log.warning("topic %s starts over under key %s", topic, stored.key_ids[-1].hex())
         return stored.key_ids[-1].hex()
 
-    # -- erasing ---------------------------------------------------------------------------------------------
+    # -- erasure ---------------------------------------------------------------------------------------------
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
@@ -261,7 +262,7 @@ class KeyOperations:
         return await self.completion.certificates()
 
     async def certificate(self, certificate_id: str) -> bytes:
-        """One certificate. Raises RivvenError."""
+        """Returns the stored erasure certificate with this id. Raises RivvenError."""
         content = await asyncio.to_thread(self._files.read_certificate, certificate_id)
         if content is None:
             raise NotFound("there is no such certificate")
@@ -287,7 +288,7 @@ class KeyOperations:
             raise NotFound("there is no such signing key")
         return self._audit_signing
 
-    # -- rules -----------------------------------------------------------------------------------------------
+    # -- checks ----------------------------------------------------------------------------------------------
 
     def encrypted_topic(self, topic: str) -> Topic:
         found = self._topic(topic)
@@ -303,7 +304,7 @@ class KeyOperations:
 
     @contextmanager
     def _exclusive(self, what: str, *, beside_shredding: bool = False) -> Iterator[None]:
-        """Exclude other operations. Raises KeysBusy, and KeyOperationRefused for what a provider refuses.
+        """Locks out other key operations. Raises KeysBusy, or KeyOperationRefused for a provider's refusal.
 
         An erasure that only has old KEKs left to destroy does not block other operations. Those KEKs wrap
         nothing, new keys use newer ones, and a provider may refuse the destruction for a long time.

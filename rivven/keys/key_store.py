@@ -38,7 +38,7 @@ TOPIC_MAGIC: Final = b"RVKT"
 SECRET_MAGIC: Final = b"RVKS"
 STATE_MAGIC: Final = b"RVKO"
 KEYS_MAX: Final = 64
-"""Most keys of one topic. With their ids they must fit into what a KMS wraps in one call."""
+"""The most keys of one topic. Together with their ids they must fit into one wrap call of a KMS."""
 
 FORMER_NAMES_MAX: Final = 64
 """Most former key names of a topic. A name has at most 2,048 characters, and the file at most 4 MiB."""
@@ -66,11 +66,11 @@ class StoredTopic:
     only_sealed: bool = False
     """True if every segment of the topic is sealed, so that a plain one is a forgery. False means unknown."""
     remote_ids: tuple[bytes, ...] = ()
-    """Those of `key_ids` that seal the topic's objects in the bucket. Its other replicas have them too."""
+    """The ids in `key_ids` of remote keys, which encrypt objects in the bucket and which replicas share."""
 
 
 class KeyStore:
-    """One key store, held by this process until `close`. Not thread-safe per file; calls block."""
+    """A key store, locked by this process until `close`. Calls block, and are not thread-safe per file."""
 
     def __init__(self, files: Files, path: str, cluster_id: str, lock: Lock) -> None:
         self._files = files
@@ -78,7 +78,7 @@ class KeyStore:
         self._cluster_id = cluster_id
         self._lock = lock
         self.changes = 0
-        """Differs after each write, so that a backup knows when its copy is stale."""
+        """A counter of writes, by which the backup detects that its copy is stale."""
 
     def close(self) -> None:
         """Release the lock, so that another process can use the store."""
@@ -87,7 +87,7 @@ class KeyStore:
     # -- topics ----------------------------------------------------------------------------------------------
 
     def topics(self) -> tuple[dict[UUID, StoredTopic], dict[UUID, str]]:
-        """Every topic's keys, and for each file that is refused the reason."""
+        """Returns, by topic id, the stored keys, and the errors of the key files that cannot be read."""
         found: dict[UUID, StoredTopic] = {}
         refused: dict[UUID, str] = {}
         for topic_id in self._topic_ids():
@@ -114,7 +114,7 @@ class KeyStore:
         self.changes += 1
 
     def read_topic(self, topic_id: UUID) -> StoredTopic | None:
-        """The keys of a topic, None when it has none. Raises KeyProviderError."""
+        """Returns a topic's wrapped keys, or None if it has none. Raises KeyProviderError."""
         path = self._topic_path(topic_id)
         found = key_file.read(self._files, path, TOPIC_MAGIC, "file of topic keys")
         if found is None:
@@ -146,7 +146,7 @@ class KeyStore:
     # -- secrets and public keys -----------------------------------------------------------------------------
 
     def read_secret(self, name: str) -> bytes | None:
-        """A sealed secret, None when there is none. Raises KeyProviderError."""
+        """Returns a secret's ciphertext, or None if it is not stored. Raises KeyProviderError."""
         found = key_file.read(self._files, self._secret_path(name), SECRET_MAGIC, "sealed secret")
         return None if found is None else found[1]
 

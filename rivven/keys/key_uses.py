@@ -28,7 +28,7 @@ _log = logging.getLogger("rivven.keys")
 
 
 class KeyUses:
-    """Takes the inventory of this node's keys. It belongs to the event loop."""
+    """Takes the inventory of this node's keys. Use it only on the event loop."""
 
     def __init__(
         self,

@@ -1,6 +1,6 @@
 """Finds the key provider that the configuration names: built-in ones first, then entry points.
 
-At start-up only. A provider whose package is not installed stops the start with the line that installs it.
+It runs only at start-up. If a provider's package is missing, the start fails and prints the install command.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ _GOOGLE: Final = Extensions(ENTRY_POINTS, {"kms": "rivven.keys.gcp_kms:open_gcp_
 
 
 def load_factory(config: EncryptionConfig, providers: Extensions = PROVIDERS) -> Any:
-    """Import the configured provider and no other. Raises UnknownExtension with what to install."""
+    """Imports only the configured provider's factory. Raises UnknownExtension, naming what to install."""
     return (_GOOGLE if config.kms.provider == "gcp" else providers).load(config.key_source)
 
 
 def load_provider(
     config: EncryptionConfig, data_dir: Path, providers: Extensions = PROVIDERS
 ) -> ObservedProvider:
-    """The provider of `storage.encryption`; its factory gets the section with `key_directory` filled in.
+    """Creates the provider of `storage.encryption`. Its factory gets that section with `key_directory` set.
 
-    Imports packages, and blocks where the factory does. Raises UnknownExtension with what to install, and
-    KeyProviderError.
+    This imports packages, and blocks if the factory does. Raises KeyProviderError, or UnknownExtension with
+    the package to install.
     """
     factory = load_factory(config, providers)
     section = config.model_copy(update={"key_directory": config.key_directory_of(data_dir)})

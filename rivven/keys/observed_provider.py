@@ -62,7 +62,7 @@ class ObservedProvider:
         return self._observed("current_id", lambda: self._provider.current_id(self.named(key)))
 
     def wrap(self, key: str, plain: bytes, context: Mapping[str, str]) -> WrappedKey:
-        """Every key that the broker stores is wrapped here, and is returned only once it has opened."""
+        """Wraps a key, and checks that it unwraps again. Every key that the broker stores passes here."""
 
         def checked() -> WrappedKey:
             wrapped = self._provider.wrap(self.named(key), plain, context)

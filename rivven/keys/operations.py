@@ -29,7 +29,7 @@ class NotFound(RivvenError):
 
 
 class KeysBusy(RivvenError):
-    """Another operation on keys runs."""
+    """Another operation on keys is in progress, and only one may run at a time."""
 
     code = ErrorCode.CONCURRENT_TRANSACTIONS
 
@@ -40,8 +40,9 @@ class PlaintextHistory(KeyOperationRefused):
 
 @dataclass(frozen=True, slots=True)
 class Rotated:
-    """A new KEK, which wraps all keys from now on. `older_keys` topic keys still need a rewrap. The first KEK
-    of a name has no `previous_id`."""
+    """The result of a rotation: the new KEK `key_id` wraps keys from now on, and `older_keys` topic keys
+    still need a rewrap. `previous_id` is empty for a key name's first KEK.
+    """
 
     name: str
     key_id: str
@@ -92,14 +93,14 @@ class Signing(Protocol):
     """A signing key with its public keys. Both calls may wait, and raise RivvenError."""
 
     async def public_keys(self) -> Sequence[PublicKey]:
-        """The present key first, then those before it."""
+        """Returns the public keys: the current key first, then the former ones."""
         ...
 
     async def rotate(self) -> PublicKey: ...
 
 
 class KeyService(Protocol):
-    """Everything of `rivven keys` that needs the running broker. Raises RivvenError."""
+    """The operations of `rivven keys` that need a running broker. Each may raise RivvenError."""
 
     @property
     def running(self) -> Erasure | None:

@@ -35,7 +35,7 @@ class PublicKeys:
         self._directory = directory
 
     def keep(self, name: str, key_id: str, pem: bytes) -> None:
-        """Store a public key durably; the same one twice is fine. Raises KeyProviderError."""
+        """Stores a public key durably. Storing it again is harmless. Raises KeyProviderError."""
         key_file.make_directory(self._files, self._directory)
         path = f"{self._directory}/{safe_name(name)}-{safe_name(key_id)}.pub"
         key_file.replace_plain(self._files, path, pem)

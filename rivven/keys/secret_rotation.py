@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 KEY_BYTES: Final = 32
 
 NEWEST_KEPT: Final = 2
-"""The newest token hash keys are always kept, because a token that is being stored may use one of them."""
+"""This many of the newest token hash keys are always kept, because a token being stored may use one."""
 
 
 class SigningSecret:
-    """The secret from which tenants' signing keys are derived. It is empty until the first is needed."""
+    """The secret from which tenants' signing keys are derived. It is empty until a signing key is needed."""
 
     def __init__(self, value: bytes = b"") -> None:
         self.value = value
@@ -73,9 +73,9 @@ class SecretRotation:
         self._alone = asyncio.Lock()
 
     async def rotate(self, name: str) -> RotatedSecret:
-        """Replace a secret; the new one is in effect on return.
+        """Replaces a secret. The new secret is in effect when this returns.
 
-        Raises RivvenError, and then nothing has changed.
+        If this raises RivvenError, nothing has changed.
         """
         async with self._alone:
             if name == TOKEN_HASH:
@@ -91,7 +91,7 @@ class SecretRotation:
         raise RivvenError("there is no such secret", ErrorCode.RESOURCE_NOT_FOUND)
 
     async def make_signing_secret(self) -> bool:
-        """See to it that this node signs as all others do. Returns whether it made the secret for that.
+        """Ensures that this node has the cluster's token signing secret. Returns True if none existed.
 
         Raises RivvenError.
         """
@@ -108,7 +108,7 @@ class SecretRotation:
         try:
             await self._replace(TOKEN_SIGNING, self._entropy(KEY_BYTES), self.signing.use)
         except RivvenError as error:
-            if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS:  # Another node's secret is as good.
+            if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS:  # Another node was first: use its secret.
                 raise
 
     def _has_signing_secret(self) -> bool:
@@ -156,7 +156,7 @@ class SecretRotation:
             return False
 
     def _used(self) -> set[str]:
-        """The keys under which a still valid token secret is hashed."""
+        """Returns the ids of the hash keys that valid token secrets still use."""
         # In a cluster, the clock of one node must not decide that everybody's tokens have expired.
         now_ms = self._clock.now_ms() if self._sharing is None else 0
         return {

@@ -1,8 +1,8 @@
 """Makes the broker's symmetric secrets the same on all nodes of a cluster.
 
-The metadata holds them sealed under the cluster secrets. When a node's cluster secrets change, it seals the
-keys again under every secret that it accepts. Any node that can talk to it knows one of those. Each node also
-stores the keys locally, so they survive if the cluster secret is replaced while all nodes are stopped.
+The metadata holds them encrypted under the cluster secrets. When a node's cluster secrets change, it
+re-encrypts them under every cluster secret that it accepts; each of its peers knows one of those. Each node
+also stores them locally, so they survive if the cluster secret is replaced while all nodes are stopped.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ def _opened(shared: SharedSecret, links: Links) -> bytes | None:
 
 
 class SecretSharing:
-    """`users` has a callback for each secret, which is called at once and at every change.
+    """Syncs secrets through the metadata. `users` has a callback per secret, called with each new value.
 
-    A secret that the metadata lacks is left alone until `replace` shares the first one.
+    A secret that the metadata lacks is left alone until `replace` shares its first value.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class SecretSharing:
         )
 
     def has(self, name: str) -> bool:
-        """Whether the cluster has such a secret. This node may still lack it."""
+        """Whether the metadata has a secret of this name. This node may still be unable to decrypt it."""
         return name in self._shared
 
     def _committed(self, events: tuple[Any, ...]) -> None:

@@ -1,4 +1,4 @@
-"""Secrets the broker generates once: sealed in the key store, or private files while nothing is encrypted.
+"""Secrets that the broker generates once: sealed in the key store, or in private files without encryption.
 
 When encryption is switched on, each private file is sealed. The sealed copy is durable before the file is
 removed, so both exist only after a crash. Calls block. This module must not know what a secret is for.
@@ -65,7 +65,7 @@ class SecretService(Protocol):
 
 
 class Secrets:
-    """The secrets of one broker. `store` and `key` are those of an encrypted data directory, else None."""
+    """The secrets of one broker. `store` and its sealing `key` are given only if encryption is on."""
 
     def __init__(
         self, files: Files, data_dir: str, entropy: Entropy, store: KeyStore | None = None, key: bytes = b""
@@ -79,7 +79,7 @@ class Secrets:
         """Public halves of signing keys, old ones too."""
 
     def load(self, name: str) -> bytes | None:
-        """A secret, None when there is none yet. Raises KeyProviderError."""
+        """Returns a secret, or None if it has not been created yet. Raises KeyProviderError."""
         if self._store is None:
             return self._read_plain(name)
         sealed = self._store.read_secret(name)
@@ -132,7 +132,7 @@ class Secrets:
         key_file.remove(self._files, f"{self._plain_path(name)}.tmp")
 
     def _drop_leftover(self, name: str, plain: bytes, secret: bytes) -> None:
-        """Remove a private file that a crash left after sealing. Any other case is left to the operator."""
+        """Removes a private file that a crash left after sealing. Raises if it differs from `secret`."""
         if plain != secret:
             raise KeyFileRefused(
                 f"{self._plain_path(name)}: differs from the {name} key in the key store; remove it if it "
@@ -148,7 +148,7 @@ class Secrets:
 
 
 def open_secret(key: bytes, name: str, sealed: bytes) -> bytes:
-    """Raises KeyFileRefused."""
+    """Decrypts a sealed secret of the key store. Raises KeyFileRefused."""
     try:
         return AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _associated(name))
     except (InvalidTag, ValueError):

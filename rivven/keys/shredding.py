@@ -23,9 +23,9 @@ from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
 
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
-"""Bounds of the pause between attempts at an erasure.
+"""The bounds of the backoff between attempts at an erasure.
 
-A provider that does not answer is asked for ever, but rarely.
+An unreachable provider is retried indefinitely, at the longest pause.
 """
 
 _log = logging.getLogger("rivven.keys")
@@ -51,7 +51,7 @@ class TopicDeletion(Protocol):
 
 
 Issue = Callable[[Erasure], Awaitable[bytes]]
-"""Signs the certificate, stores it durably and returns its bytes."""
+"""A function that signs an erasure's certificate, stores it durably, and returns its bytes."""
 
 
 class StillInUse(StorageFailed):
@@ -59,7 +59,7 @@ class StillInUse(StorageFailed):
 
 
 class Shredder:
-    """Runs one erasure at a time. Belongs to the event loop; files and the provider are used on threads."""
+    """Runs one erasure at a time, on the event loop. Files and the provider are accessed on threads."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Shredder:
         self.running = erasure
 
     async def finish(self) -> bytes:
-        """Go through the remaining steps once. Returns the certificate; raises what stopped it."""
+        """Runs the erasure's remaining steps without retries, and returns the certificate."""
         assert self.running is not None, "nothing is being shredded"
         steps = (
             (Step.DELETED, self._delete),
@@ -157,7 +157,7 @@ class Shredder:
         if erasure.tenant is None:
             await self._wrappings.forget(erasure.topic_id)
             return
-        # Topics that exist under the name are those of a tenant that was made again while this node was away.
+        # Spare existing topics: they belong to a same-named tenant created while this node was down.
         for topic_id in self._wrappings.topics_under(erasure.tenant["key"]):
             if topic_id not in self._topics.existing():
                 await self._wrappings.forget(topic_id)
@@ -174,8 +174,9 @@ class Shredder:
                 current = await asyncio.to_thread(self._provider.current_id, name)
             except KeyGone:
                 if self._needed(erasure, name):
-                    raise  # The keyring may be missing, and the keys under this KEK could never be rewrapped.
-                continue  # The name is no longer used. Those of its KEKs that still exist are destroyed.
+                    # Keys under this KEK could never be rewrapped; the keyring may be missing.
+                    raise
+                continue  # The key name is no longer used. Its remaining KEKs are destroyed later.
             if current not in erasure.old_ids:
                 continue  # The new KEK was made before a crash, or by somebody else.
             try:
@@ -183,30 +184,30 @@ class Shredder:
             except KeyRefused:
                 if self._needed(erasure, name):
                     raise
-                continue  # A key named by its ARN cannot be rotated, but this one wraps nothing else.
+                continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
                 raise StillInUse(f"the provider made no new key of {name or 'the default'}: {fresh} is old")
 
     def _needed(self, erasure: Erasure, name: str) -> bool:
-        """Whether an old KEK of a named key wraps something besides the topic's keys."""
+        """Whether an old KEK of the key name `name` still wraps a key other than the erased topic's."""
         return bool(self._wrappings.kek_ids(erasure.topic_id) & erasure.ids_of(name))
 
     async def _rewrap(self, erasure: Erasure) -> None:
         if erasure.tenant is not None:
-            await self._forget(erasure)  # No key of the tenant may come under the fresh KEK.
+            await self._forget(erasure)  # The tenant's keys must not be rewrapped under the new KEK.
         await self._wrappings.rewrap({*erasure.names, *erasure.old_ids})
         self._check_unused()
 
     async def _destroy(self, erasure: Erasure) -> None:
         waiting = [kek.key_id for kek in erasure.old_keks if not kek.done]
-        if waiting:  # A backup whose KEK is destroyed would restore nothing.
+        if waiting:  # Upload the key store first: its old backup needs these KEKs.
             await self._copies.renew()
         while waiting:
             refused: dict[str, KeyRefused] = {}
             for key_id in waiting:
                 try:
                     await self._destroy_one(key_id)
-                except KeyRefused as error:  # a transit engine wants older versions to go first
+                except KeyRefused as error:  # Vault's transit engine must destroy older versions first.
                     refused[key_id] = error
             if len(refused) == len(waiting):
                 raise next(iter(refused.values()))

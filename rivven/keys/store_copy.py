@@ -39,24 +39,24 @@ _FOLDERS: Final = {
     "public": b"-----BEGIN PUBLIC KEY",
     "certificates": b"{",
 }
-"""What is copied, and how it begins. A keyring is none of these, wherever in the store it lies."""
+"""The folders that a backup copies, with their files' magic bytes. This excludes a keyring in the store."""
 
 
 class StoreCopies:
-    """What the keys know of the bucket. The backup sets `upload`, which raises RivvenError if it fails."""
+    """The key code's hooks into the bucket. The backup sets `upload`, which raises RivvenError on failure."""
 
     def __init__(self, remote: RemoteConfig | None = None) -> None:
         self.remote = remote
         self.upload: Callable[[], Awaitable[None]] | None = None
         self.resealed: Callable[[UUID], ReencryptionProgress | None] = lambda _topic_id: None
-        """How far the re-encryption of a topic's pieces has come."""
+        """Returns the re-encryption progress of a topic's pieces in the bucket, or None."""
 
     @property
     def backs_up(self) -> bool:
         return self.remote is not None and self.remote.backup
 
     async def renew(self) -> None:
-        """Return when the bucket has the store as it is now, or needs none. Raises RivvenError."""
+        """Waits until the current key store is in the backup, if backups are on. Raises RivvenError."""
         if not self.backs_up:
             return
         if self.upload is None:
@@ -107,7 +107,7 @@ def keks_in(copy: Mapping[str, bytes]) -> dict[str, str]:
 
 
 def remote_keys_in(stored: StoredTopic, provider: KeyProvider, cluster_id: str) -> list[TopicKey]:
-    """Open a topic's remote keys with the provider of the node that kept them. It blocks.
+    """Unwraps a topic's remote keys with the provider of the node that stored them. Blocks.
 
     Raises KeyProviderError, which is KeyGone once the topic is shredded.
     """
@@ -127,9 +127,9 @@ def restore_remote_keys(
     entropy: Entropy,
     now_ms: int,
 ) -> None:
-    """Give a topic of a new store these remote keys, and a key for its segments. It blocks.
+    """Writes a topic's remote keys, and a new key for its segments, into a new key store. Blocks.
 
-    The node tells the metadata of them when it starts. Raises KeyProviderError.
+    The node reports these keys to the metadata when it starts. Raises KeyProviderError.
     """
     ring = new_ring(entropy)
     for key in {key.key_id: key for key in keys}.values():

@@ -1,7 +1,7 @@
-"""Turns the order to erase a tenant into the record of an erasure. Pure.
+"""Converts the order to erase a tenant into an `Erasure` record. No I/O.
 
-Where the erasure of a topic has the topic's name, that of a tenant has ``tenant:NAME``. No topic's name has a
-colon, so listings and completions treat both alike.
+A tenant's erasure has ``tenant:NAME`` in place of a topic name. Topic names cannot contain a colon, so
+listings and completions can treat both kinds alike.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _TENANT: Final = "tenant:"
 
 
 def described(order: TenantOrder) -> dict[str, Any]:
-    """See `Erasure.tenant`."""
+    """Returns the tenant's name, key name and topics, for `Erasure.tenant` and the certificate."""
     assert order.key_names is not None
     return {
         "name": order.name.removeprefix(_TENANT),
@@ -34,7 +34,7 @@ def described(order: TenantOrder) -> dict[str, Any]:
 def planned(
     order: TenantOrder, own_id: str, cluster_id: str, provider: str, part_of: dict[str, Any] | None
 ) -> Erasure:
-    """The erasure, before the provider was asked for the KEKs."""
+    """Returns a tenant's erasure record. Its `old_keks` are added later, from the provider."""
     return Erasure(
         id=own_id,
         cluster_id=cluster_id,
@@ -53,7 +53,7 @@ def planned(
 
 
 def realm_erased(name: str) -> str:
-    """The tenant that an erasure's name stands for, or the namespace of its topic. The root's is empty."""
+    """Returns the realm of an erasure's name: the tenant, or the topic's namespace; "" for the root."""
     return name.removeprefix(_TENANT) if name.startswith(_TENANT) else realm_of(name)
 
 
@@ -62,6 +62,6 @@ def resource_of(name: str) -> str:
 
 
 def about_erased(event: AuditEvent, name: str) -> AuditEvent:
-    """The event of an erasure, marked as that of its tenant, if it has one."""
+    """Attributes an erasure's audit event to the affected realm, unless that is the root."""
     realm = realm_erased(name)
     return by_operator(event, realm) if realm else event

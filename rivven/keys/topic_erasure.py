@@ -24,7 +24,7 @@ from rivven.log.retention import delete_records_before
 from rivven.log.store import SegmentInfo
 
 PARTITIONS_PER_TURN = 8
-"""Partitions inspected before other tasks get a turn. Opening an unused log takes about 0.3 ms."""
+"""The partitions inspected before yielding to the event loop. Opening an unused log takes about 0.3 ms."""
 
 FILES_SECONDS_MAX = 60.0
 """How long to wait for the removal of a deleted topic's files. After that the erasure is retried."""
@@ -74,7 +74,7 @@ class TopicErasure:
         prefixes = {f"{topic_id}-" for topic_id in topic_ids}
         return [name for name in os.listdir(self._path) if name[:_PREFIX_LENGTH] in prefixes]
 
-    # -- what it holds ---------------------------------------------------------------------------------------
+    # -- a topic's segments ----------------------------------------------------------------------------------
 
     async def partitions(self, topic: Topic) -> list[ErasedPartition]:
         """Every partition with its segments, as they are now."""

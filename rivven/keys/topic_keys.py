@@ -34,10 +34,10 @@ from rivven_keys.provider import (
 )
 
 FAILURES_LISTED_MAX: Final = 20
-"""Most reasons in a report. Topics usually fail for the same reason."""
+"""The most failure reasons in a `RewrapReport`. Topics usually fail for the same reason."""
 
 SWEEPS_PER_LIFETIME: Final = 4
-"""An unused data key is dropped at most a quarter of its lifetime late."""
+"""Sweeps of the data key cache per lifetime, so an unused key is dropped at most a quarter late."""
 
 
 class WrappedTopicKey(NamedTuple):
@@ -112,12 +112,12 @@ class TopicKeys:
         self._data_keys = DataKeys(settings.data_keys_max, settings.data_key_lifetime_s, clock.monotonic)
 
     async def open(self) -> None:
-        """Read the key store; nothing is asked of the provider. Raises KeyProviderError."""
+        """Reads the wrapped keys from the key store, without unwrapping them. Raises KeyProviderError."""
         await self._held.load()
         self._tasks.spawn(self._sweep(), "data keys")
 
     def call_before_first_key(self, call: Callable[[str], Awaitable[None]]) -> None:
-        """`call` gets the key name of each topic before its first keys, and may raise KeyProviderError."""
+        """Sets a hook that gets a topic's key name before its first keys. It may raise KeyProviderError."""
         self._held.before_first_key = call
 
     def close(self) -> None:
@@ -125,7 +125,7 @@ class TopicKeys:
         self._held.close()
         self._data_keys.clear()
 
-    # -- what the log asks -----------------------------------------------------------------------------------
+    # -- calls from the log ----------------------------------------------------------------------------------
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
         """Load the keys of these topics, as far as the provider allows. See `SegmentKeys`."""
@@ -139,7 +139,7 @@ class TopicKeys:
         await self._held.settle(due)
 
     async def open_all(self, topic_ids: Iterable[UUID]) -> None:
-        """Load the keys of topics that are not hosted, as far as the provider allows."""
+        """Loads the keys of topics that have no replica on this node, as far as the provider allows."""
         await self._held.settle(
             [topic for topic_id in topic_ids if not (topic := self._held.held(topic_id)).settled]
         )
@@ -155,8 +155,7 @@ class TopicKeys:
         return self._data_keys.get(header, self._unwrap_sealer)
 
     def export(self, header: SegmentHeader) -> bytes:
-        """The data key of a segment, for the pipe to a worker of our own. Raises KeyUnavailable,
-        FrameRefused."""
+        """A segment's raw data key, for a broker's worker process. Raises KeyUnavailable, FrameRefused."""
         secret = self._ring(header.topic_id).data_key(header)
         key = bytes(secret)
         secret[:] = bytes(len(secret))
@@ -192,14 +191,14 @@ class TopicKeys:
         return topic.stored.remote_ids
 
     def remote_key(self, topic_id: UUID, key_id: bytes) -> TopicKey:
-        """Use it before the next `await`, because a change of the ring wipes it. Raises KeyUnavailable."""
+        """Returns a remote key, valid until the next `await`, which may wipe it. Raises KeyUnavailable."""
         key = self._ring(topic_id).remote(key_id)
         if key is None:
             raise KeyUnavailable(f"this node has no remote key {key_id.hex()} of the topic")
         return key
 
     def rewrapped(self, header: SegmentHeader, key_id: bytes) -> SegmentHeader:
-        """A header with its data key under a remote key. Raises KeyUnavailable, FrameRefused."""
+        """Rewraps a header's data key under the remote key `key_id`. Raises KeyUnavailable, FrameRefused."""
         key = self.remote_key(header.topic_id, key_id)
         return key.rewrapped(header, self._ring(header.topic_id).data_key(header), self._entropy)
 
@@ -226,7 +225,7 @@ class TopicKeys:
             await self._pause(self._lifetime_s / SWEEPS_PER_LIFETIME)
             self._data_keys.sweep()
 
-    # -- what happens to topics ------------------------------------------------------------------------------
+    # -- changes to a topic's keys ---------------------------------------------------------------------------
 
     async def renew(self, topic_id: UUID) -> bytes:
         """Give a topic a new key for future segments and return its id. Raises StorageFailed."""
@@ -239,9 +238,9 @@ class TopicKeys:
             return made.newest.key_id
 
     async def add_remote(self, topic_id: UUID, key_name: str, key: TopicKey) -> None:
-        """Keep a remote key durably, under this node's KEK. Raises StorageFailed.
+        """Stores a remote key durably, under this node's KEK. Raises StorageFailed.
 
-        `key_name` counts only for a topic that seals nothing here, and so has no keys yet.
+        `key_name` is used only for a topic that encrypts no local segments, and so has no keys yet.
         """
         topic = self._existing(topic_id)
         async with topic.lock:
@@ -318,7 +317,7 @@ class TopicKeys:
                 topic.stored = changed
 
     def unmarked(self) -> set[UUID]:
-        """Topics that now get only sealed segments, but may still have plain ones."""
+        """Returns the topics that encrypt new segments, but may still have older plain segments."""
         return {
             topic.topic_id
             for topic in self._held.topics.values()
@@ -339,7 +338,7 @@ class TopicKeys:
             if topic.configured_key is None or topic.stored is None or topic.wiped or topic.being_shredded:
                 return False
             await self._held.mark_only_sealed(topic, True)
-        if topic.writes_plain:  # it became plain while the mark was being written
+        if topic.writes_plain:  # Encryption was turned off while the flag was being written.
             await self._held.settle([topic])
         return not topic.writes_plain
 
@@ -356,7 +355,7 @@ class TopicKeys:
             raise KeyUnavailable("the topic has no keys")
         return topic.stored, topic.ring
 
-    # -- what operators ask ----------------------------------------------------------------------------------
+    # -- calls for operators ---------------------------------------------------------------------------------
 
     def stored(self) -> dict[UUID, StoredTopic]:
         """The keys of every topic as they are stored."""
@@ -376,12 +375,12 @@ class TopicKeys:
 
     @property
     def open_topics(self) -> int:
-        """Topics whose keys are in memory."""
+        """The number of topics whose keys are in memory."""
         return sum(topic.ring is not None for topic in self._held.topics.values())
 
     @property
     def waiting_topics(self) -> int:
-        """Topics whose keys are still unavailable."""
+        """The number of topics whose keys are still unavailable."""
         return len(self._held.waiting)
 
     def waiting(self, only: Container[str] | None = None) -> dict[UUID, str]:
@@ -390,7 +389,7 @@ class TopicKeys:
         return {topic.topic_id: topic.file_error or topic.failure for topic in waiting}
 
     def under(self, name: str) -> list[UUID]:
-        """The topics whose keys a key name wraps, or is about to."""
+        """Returns the topics whose keys are, or will be, wrapped under the key name `name`."""
         return [
             topic.topic_id
             for topic in self._held.topics.values()
@@ -399,7 +398,7 @@ class TopicKeys:
 
     @property
     def data_keys(self) -> int:
-        """Data keys in memory."""
+        """The number of segments' data keys in the cache."""
         return len(self._data_keys)
 
     async def rewrap(
@@ -415,7 +414,7 @@ class TopicKeys:
         topics = [topic for topic in self._held.topics.values() if topic.may_use(only)]
         others = [topic.stored for topic in self._held.topics.values() if topic.stored]
         newest = await self._newest_keks({topic.stored.key_name for topic in topics if topic.stored})
-        # These were not asked for, or their key is withdrawn for now. They may wrap again.
+        # These KEKs' key names were not selected or are unavailable now, so they may be used again.
         staying = {stored.wrapped.key_id for stored in others if stored.key_name not in newest}
         moved = int(await self._held.run(partial(self._metadata_key.rewrap, self._provider)))
         unchanged = 1 - moved

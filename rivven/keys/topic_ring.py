@@ -63,13 +63,13 @@ class TopicKey:
         return hmac.digest(hmac.digest(self._secret, b"rivven manifest 1", "sha256"), message, "sha256")
 
     def rewrapped(self, header: SegmentHeader, data_key: bytearray, entropy: Entropy) -> SegmentHeader:
-        """The header with its data key under this key. The data key is overwritten."""
+        """Returns `header` with its data key wrapped under this key. Zeroes the `data_key` buffer."""
         wrapped = self.wrap(data_key, entropy(NONCE_BYTES), header.binding)
         data_key[:] = bytes(len(data_key))
         return header._replace(topic_key_id=self.key_id, wrapped_key=wrapped)
 
     def copy(self) -> TopicKey:
-        """A key that outlives the wiping of this one."""
+        """Returns an independent copy, which stays usable after this key is wiped."""
         return TopicKey(self.key_id, bytearray(self._secret))
 
     def encoded(self) -> bytes:
@@ -82,7 +82,7 @@ class TopicKey:
 
 
 class TopicRing:
-    """All keys of one topic; never changed, replaced as a whole. Read by any thread."""
+    """All keys of one topic. Immutable, so any thread may read it; a change makes a new ring."""
 
     __slots__ = ("_by_id", "keys", "remote_ids")
 
@@ -92,7 +92,7 @@ class TopicRing:
         self.remote_ids = tuple(key_id for key_id in remote_ids if key_id in self._by_id)
 
     def remote(self, key_id: bytes) -> TopicKey | None:
-        """A remote key. No other key is ever given to a peer, or signs a manifest."""
+        """Returns a remote key by id, or None. Only remote keys are sent to peers or sign manifests."""
         return self._by_id[key_id] if key_id in self.remote_ids else None
 
     @property
@@ -164,12 +164,12 @@ def new_ring(entropy: Entropy) -> TopicRing:
 
 
 def new_remote_key(number: int, entropy: Entropy) -> TopicKey:
-    """A remote key, whose id begins with the number of its round."""
+    """Generates a remote key. Its id begins with `number`, which counts the topic's rounds of keys."""
     return TopicKey(number.to_bytes(4, "big") + entropy(KEY_ID_BYTES - 4), bytearray(entropy(DATA_KEY_BYTES)))
 
 
 def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable[bytes] = ()) -> TopicRing:
-    """The keys a provider unwrapped, which must be those the file names. Raises KeyMismatch."""
+    """Decodes an unwrapped ring, and checks it against the key file's `key_ids`. Raises KeyMismatch."""
     size = KEY_ID_BYTES + DATA_KEY_BYTES
     if len(content) < 2 or content[0] != _VERSION or len(content) != 2 + content[1] * size:
         raise KeyMismatch("what was unwrapped are no topic keys of a format this version reads")

@@ -47,19 +47,19 @@ from rivven.protocol.namespaces import local
 from rivven_keys.provider import KeyProviderError
 
 SHRED_SECONDS_MAX = 100.0
-"""How long an answer waits for the certificate; the Admin API ends every answer after 120 s."""
+"""How long a request waits for the certificate. The Admin API ends every request after 120 s."""
 
 SEGMENTS_SHOWN_MAX = 10
-"""Most unencrypted segments that a refusal names. The certificate lists all that are remembered."""
+"""The most unencrypted segments that an error message lists. The certificate lists all recorded ones."""
 
 _log = logging.getLogger("rivven.keys")
 
 Claim = Callable[[Iterable[str]], Awaitable[None]]
-"""Raises RivvenError if another node of the cluster uses one of these KEKs."""
+"""A function that claims KEKs for this node. It raises RivvenError if another node uses one of them."""
 
 
 class TopicShredding:
-    """Shreds one topic at a time. It belongs to the event loop."""
+    """Shreds one topic at a time. Use it only on the event loop."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class TopicShredding:
         on_issued: Callable[[], Awaitable[None]],
         copies: StoreCopies | None = None,
     ) -> None:
-        """`exclusive` locks out other operations or raises KeysBusy. `on_issued` follows each certificate."""
+        """`exclusive` locks out other operations or raises KeysBusy. `on_issued` runs per certificate."""
         self._keks = keks
         self._topic_keys = topic_keys
         self._files = files
@@ -104,7 +104,7 @@ class TopicShredding:
         )
 
     async def start(self) -> None:
-        """Resume the erasure that a crash interrupted. Raises KeyProviderError for an unreadable one."""
+        """Resumes an interrupted erasure. Raises KeyProviderError if its record is unreadable."""
         try:
             erasure = await asyncio.to_thread(self._files.load_erasure)
         except MalformedErasure as error:
@@ -134,7 +134,7 @@ class TopicShredding:
         return KeysBusy(text)
 
     def erasables(self, topic: str) -> list[Topic]:
-        """The deleted topics of this name that are kept, and then the one that has the name now."""
+        """Returns the deleted topics of this name still in their grace period, then the live topic."""
         former = {
             each.name: each for _, each in self._metadata.image.formerly(topic) if each.known_as == topic
         }
@@ -152,14 +152,14 @@ class TopicShredding:
         return found
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic and return its certificate. Each kept topic of its name gets one of its own before.
-
-        A started erasure continues after a RivvenError.
+        """Erases a topic and returns its certificate. Deleted topics of that name that are still in their
+        grace period are erased first, each with its own certificate. A started erasure continues after a
+        RivvenError.
         """
         if self.running is not None:
             raise self.busy()
         every = self.erasables(topic)
-        for found in every if every[1:] else ():  # A refusal comes before anything is destroyed.
+        for found in every if every[1:] else ():  # Check all before destroying any.
             await self._plan(found, principal, accept_plaintext)
         return [await self._shred(found, principal, accept_plaintext) for found in every][-1]
 
@@ -194,7 +194,7 @@ class TopicShredding:
         return True
 
     async def shred_part(self, plan: ErasurePlan, claim: Claim) -> bytes:
-        """Do this node's part for a topic that the cluster has deleted."""
+        """Destroys this node's keys of a topic that the cluster has deleted. Returns its certificate."""
         if self.running is not None:
             raise self.busy()
         with self._exclusive(f"the shredding of {plan.erasure.topic}"):
@@ -233,7 +233,7 @@ class TopicShredding:
         await self._certificate(erasure.topic)
 
     async def _begin(self, erasure: Erasure, names: Sequence[str] = ()) -> None:
-        """Add what the certificate says of the bucket, and store the plan."""
+        """Adds the bucket's details for the certificate, then renews the KEKs and stores the plan."""
         if (bucket := self._bucket) is not None or erasure.remote is not None:
             former, meant = self._metadata.image.of(RemoteKeys).former_keks, {None, *names, *erasure.names}
             remote = {
@@ -267,7 +267,7 @@ class TopicShredding:
             return str(error)
 
     def _stopped(self, erasure: Erasure, reason: str) -> None:
-        """Record a failure, once for each reason: attempts are repeated for as long as it lasts."""
+        """Audits a failed attempt, but only when the reason changes, because attempts keep repeating."""
         if reason != self._recorded:
             self._recorded = reason
             self._record(erasure, FAILURE, reason, step=str(erasure.step))
@@ -332,7 +332,7 @@ class TopicShredding:
         )
 
     def _check_keys_available(self, keys: Sequence[str]) -> None:
-        """Raises KeyOperationRefused if destroying these keys could lose others that were not rewrapped."""
+        """Raises KeyOperationRefused if a topic under these keys is unavailable, so cannot be rewrapped."""
         missing = self._keks.unavailable(keys)
         if missing:
             names = {topic.topic_id: topic.name for topic in self._metadata.image.topics_by_id.values()}
@@ -342,7 +342,7 @@ class TopicShredding:
                 f" destroy those too. One is {names.get(topic_id, topic_id)}: {reason or 'not asked for yet'}"
             )
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- the certificate -------------------------------------------------------------------------------------
 
     async def _issue(self, erasure: Erasure) -> bytes:
         """Sign and store the certificate, and write the erasure to the audit trail."""

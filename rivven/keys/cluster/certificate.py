@@ -1,5 +1,4 @@
-"""The erasure certificate of a cluster: the signed part of each node, and the nodes that are still
-missing."""
+"""A cluster's erasure certificate: each node's signed part, and the nodes whose parts are still missing."""
 
 from __future__ import annotations
 
@@ -38,7 +37,7 @@ class ClusterErasure(NamedTuple):
     waiting_for: list[int]
     not_covered: list[int]
     uncovered_keks: tuple[str, ...] = ()
-    """What the members under `not_covered` had claimed."""
+    """The KEKs that the former members in `not_covered` had claimed."""
 
     @classmethod
     def of(cls, order: KeyOrder, image: MetadataImage) -> ClusterErasure:

@@ -1,4 +1,4 @@
-"""Tells the cluster which KEKs are this node's, and which public keys check its certificates."""
+"""Records in the metadata which KEKs this node uses, and which public keys verify its certificates."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, Key
 
 
 class KeyClaims:
-    """Every call raises RivvenError, which is DUPLICATE_RESOURCE if another node has claimed the KEK."""
+    """Claims KEKs for this node. Raises RivvenError: DUPLICATE_RESOURCE if another node has claimed one."""
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class KeyClaims:
         self._alone = asyncio.Lock()
 
     async def renew(self) -> None:
-        """Claim the KEKs that are in use, and those that the settings of topics lead to."""
+        """Claims the KEKs that are in use, and those of every key name in a topic's `encryption.key`."""
         topics = self._metadata.image.topics_by_id.values()
         names = {"", *(topic.configs.get(KEY_SETTING, "") for topic in topics)}
         used = {"", *(stored.key_name for stored in self._topic_keys.stored().values())}
         found = {}
         for name in sorted(names - self._by_name.keys()):
-            with suppress(KeyProviderError):  # The name's topics report the error, and it is retried.
+            with suppress(KeyProviderError):  # Topics with this key name report the error; retried later.
                 found[name] = await asyncio.to_thread(
                     self._keks_of, name, self.has_keyring and name not in used
                 )
@@ -65,9 +65,9 @@ class KeyClaims:
                 await self._metadata.submit(ClaimKeys(keys))
 
     def _keks_of(self, name: str, may_create: bool) -> set[str]:
-        """The KEKs of a key name.
+        """Returns the ids of the KEKs of a key name.
 
-        `may_create` makes the first one, because a new node's keyring lacks the names of the others.
+        With `may_create`, creates the name's first KEK: a new node's keyring lacks the other nodes' names.
         """
         try:
             keks = {self._provider.current_id(name)}

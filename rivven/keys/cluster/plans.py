@@ -1,6 +1,6 @@
-"""Writes down what this node holds of a topic that the cluster shreds, before its files and keys are deleted.
+"""Records this node's segments and keys of a topic that the cluster shreds, before they are deleted.
 
-The deletion never waits for a provider. The KEKs are destroyed afterwards, by this plan.
+The deletion never waits for the key provider. The KEKs are destroyed afterwards, using this plan.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ def part_id(order: KeyOrder, member: int) -> str:
 
 
 def part_of(order: KeyOrder, member: int) -> dict[str, Any]:
-    """What a member's certificate says of the whole."""
+    """Returns the `part_of` field that links a node's certificate to the cluster's certificate."""
     nodes = sorted(set(map(node_of, order.members)))
     return {"certificate_id": order.id, "node": node_of(member), "nodes": nodes}
 
 
 class ErasurePlans:
-    """Belongs to the event loop."""
+    """Creates and stores this node's plans for the cluster's erasures. Use it only on the event loop."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class ErasurePlans:
         self._alone = asyncio.Lock()
 
     async def before_deletion(self, topic_id: UUID | None = None) -> None:
-        """Plan the ordered erasure of one topic, or of all topics. Every plan is stored when this returns."""
+        """Durably stores a plan for each pending erasure of `topic_id`, or of all topics. Logs failures."""
         tried: set[str] = set()
         while orders := [
             order
@@ -75,7 +75,7 @@ class ErasurePlans:
                     )
 
     async def plan(self, order: KeyOrder) -> ErasurePlan:
-        """The stored plan, or a new one. Raises RivvenError."""
+        """Returns the order's stored plan, creating and storing it if needed. Raises RivvenError."""
         async with self._alone:
             plan = await asyncio.to_thread(self._files.load_plan, order.id)
             if plan is None:

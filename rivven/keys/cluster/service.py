@@ -1,6 +1,6 @@
-"""`rivven keys` at any node of a cluster: checks with the others, gives the order, and adds up their answers.
+"""Serves `rivven keys` on any node of a cluster: checks with peers, submits an order, and merges the results.
 
-Only the order in the metadata makes a node act. The calls between nodes ask how far it has come.
+A node acts only on a `KeyOrder` in the metadata. The calls between nodes just query checks and progress.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from rivven.keys.topic_shredding import without_keys
 T = TypeVar("T")
 
 ANSWER_SECONDS = 50.0
-"""How long to wait for other nodes. An erasure asks twice, and the Admin API answers within 120 s."""
+"""How long to wait for other nodes. An erasure queries them twice, and an Admin API request has 120 s."""
 POLL_SECONDS = 0.2
 
 
 class KeyQuestion(Struct, frozen=True, array_like=True):
-    """A request to another node, which answers once its metadata has reached `index`."""
+    """A request to another node, which answers once its metadata log has been applied up to `index`."""
 
     what: str
     subject: str
@@ -81,10 +81,10 @@ class ClusterKeys:
 
     @property
     def _nodes(self) -> set[int]:
-        """The nodes that have keys."""
+        """The ids of the current members that have claimed keys in the metadata."""
         return set(map(node_of, filter(self._metadata.image.nodes.has_member, self._orders.keys)))
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------
 
     @property
     def running(self) -> Erasure | None:
@@ -98,7 +98,7 @@ class ClusterKeys:
         return total_inventory(await self._ask("inventory", KeyInventory), self._metadata.image)
 
     async def rewrites(self) -> Sequence[RewriteProgress]:
-        # Look at the orders first: a node that begins after it has answered must not count as finished.
+        # Read the orders first, or a node that starts just after answering would count as finished.
         waiting = [
             RewriteProgress(order.name, order.topic_id, 0, 0, False, f"node {node_of(member)} has not begun")
             for order in self._orders.orders.values()
@@ -114,9 +114,9 @@ class ClusterKeys:
         await self._claim_everywhere(name)
 
     async def _claim_everywhere(self, name: str) -> None:
-        """Make every node claim its KEKs of this name.
+        """Makes every node claim its KEKs of this key name, which detects a KEK that two nodes share.
 
-        Keyrings are separate, but at a key service one name may give all nodes the same KEK.
+        Keyring files are separate, but at a key service one name may give all nodes the same KEK.
         """
         topics = self._metadata.image.topics_by_id.values()
         if (
@@ -138,7 +138,7 @@ class ClusterKeys:
                 f"a new key name is checked at every node, and node {min(away)} is away"
             )
 
-    # -- changing --------------------------------------------------------------------------------------------
+    # -- rotation and re-encryption --------------------------------------------------------------------------
 
     async def rotate(self, name: str) -> Rotated:
         await self._claim_everywhere(name)
@@ -166,9 +166,9 @@ class ClusterKeys:
         )
 
     async def public_keys(self, name: str) -> Sequence[PublicKey]:
-        """The public keys of a signer.
+        """Returns the public keys of the signing key `name`.
 
-        For `audit` they are this node's own; certificates need those of all nodes, former members included.
+        For `audit` these are this node's own. For `erasure` they are those of all nodes, even former ones.
         """
         found = {key.key_id: key for key in await self._local.public_keys(name)}
         for keys in self._orders.keys.values() if name == "erasure" else ():
@@ -187,8 +187,7 @@ class ClusterKeys:
         return self._entropy(16).hex()
 
     async def _order(self, order: KeyOrder, kind: type[T]) -> tuple[list[T], str]:
-        """Give an order. Return its results, this node's first, and a sentence that says which nodes took
-        part."""
+        """Submits a key order. Returns the nodes' results, this node's first, and a note on who took part."""
         await self._metadata.submit(GiveOrder(order))
         try:
             found = await self._ask("result", kind, order.id)
@@ -201,7 +200,7 @@ class ClusterKeys:
         ]
         return list(found.values()), " ".join(notes)
 
-    # -- erasing ---------------------------------------------------------------------------------------------
+    # -- erasure ---------------------------------------------------------------------------------------------
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         orders = []
@@ -248,7 +247,7 @@ class ClusterKeys:
     # -- between nodes ---------------------------------------------------------------------------------------
 
     async def _ask(self, what: str, kind: type[T], subject: str = "") -> dict[int, T]:
-        """The answers of this node and of all other live nodes. Raises the first error of any."""
+        """Queries this node and all live peers. Returns the answers by node id, or raises the first error."""
         question, own = KeyQuestion(what, subject, self._metadata.index), self._metadata.node_id
         others = sorted(self._nodes & self._metadata.image.nodes.alive - {own})
         asked = {node: self._tasks.spawn(self._ask_node(node, question, kind), "keys") for node in others}
@@ -284,7 +283,7 @@ class ClusterKeys:
         return [msgpack.encode((self._metadata.index, answer))]
 
     async def _answer_or_error(self, question: KeyQuestion) -> Any:
-        """The answer or its error. A caller that hangs up must not interrupt work on keys."""
+        """Returns the answer or its error. Shielded, so that a disconnect does not interrupt key work."""
 
         async def answer() -> Any:
             try:
@@ -312,7 +311,7 @@ class ClusterKeys:
                 waits = StorageFailed(f"this goes on in the background: {self._worker.problems.get(subject)}")
                 return self._worker.results.get(subject, waits)
             case "problems":
-                parts = await self._local.certificates()  # This asks the provider about pending ones.
+                parts = await self._local.certificates()  # This polls the provider about pending erasures.
                 await self._worker.work()
                 return {part.part_of: part.problem for part in parts if part.problem} | self._worker.problems
         raise InvalidRequest("this node does not know that question; finish the upgrade")

@@ -1,6 +1,6 @@
-"""Adds up the nodes' reports on their keys.
+"""Merges the nodes' key inventories and re-encryption progress into totals for the cluster.
 
-If a node did not answer, its topics show that as their problem.
+If a node did not answer, the `problem` of each topic that it hosts says so.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -
 
 
 def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> TopicKeyUse:
-    """Add up a topic's key use. The id of one node's newest key stands for the newest keys of all nodes."""
+    """Sums a topic's key use over nodes. Every node's newest key is counted under one node's key id."""
     uses = list(by_node.values())
     first = next((use for use in uses if use.newest), uses[0])
     sealed: dict[str | None, Stored] = {}

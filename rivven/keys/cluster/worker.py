@@ -1,4 +1,4 @@
-"""Carries out the cluster's orders on this node's keys, and reports each part. Every step may be repeated."""
+"""Executes the cluster's key orders on this node, and reports each as done. Every step is idempotent."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _WAKING = KeyOrder | OrderPart | NodeEvent
 
 
 class OrderWorker:
-    """Follows the key orders in the metadata. It belongs to the event loop."""
+    """Watches the metadata for key orders, and executes this node's part. Use it only on the event loop."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class OrderWorker:
         self._replicas = replicas
         self._trail = trail
         self.results: dict[str, Any] = {}
-        """By order id: this node's results of the newest orders. A refusal is final, and is a result too."""
+        """By order id: this node's results of the latest orders. A refusal is stored too, and not retried."""
         self.problems: dict[str, str] = {}
         """By order id: why the order is stalled."""
         self._archived: set[str] = set()
@@ -146,9 +146,9 @@ class OrderWorker:
         if (topic := self._metadata.image.topics_by_id.get(order.topic_id)) is not None:
             await self._replicas.ensure(topic)
             if not self._replicas.partitions_of(topic.name) and self._topic_keys.newest(topic.topic_id):
-                # A replica that returns must not get the old key.
+                # Renew the topic key, so that a replica which moves back here does not use the old one.
                 await self._topic_keys.renew(topic.topic_id)
-                # A replica that returned meanwhile may already use the old key.
+                # A replica that moved back during the renewal may already use the old key.
                 await self._replicas.ensure(topic)
             if self._replicas.partitions_of(topic.name):
                 await self._local.reencrypt(topic.name)
@@ -157,9 +157,9 @@ class OrderWorker:
         return None
 
     async def _finish_without_replicas(self) -> None:
-        """End the re-encryptions of topics without a local replica.
+        """Finishes the re-encryption of topics that have no replica on this node, by dropping old keys.
 
-        A replica that returns gets the newest key.
+        A replica that moves back here later uses the newest key.
         """
         self._rewriting = set(self._topic_keys.rewriting())
         for topic_id in self._rewriting:
@@ -213,7 +213,7 @@ class OrderWorker:
         self._files.remove_plan(erasure.order.id)
 
     def certificate(self, erasure: ClusterErasure) -> bytes:
-        """Sign the cluster's certificate. It blocks and raises KeyProviderError."""
+        """Returns the cluster's certificate, signed by this node. Blocks. Raises KeyProviderError."""
         return self._signing.signed(erasure.fields())
 
     def _record(self, order: KeyOrder, result: str, reason: str = "") -> None:
