@@ -27,7 +27,7 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
     for name, source in config.sources.items():
         view = SourceView()
         threads += [
-            threading.Thread(target=_keep_source, args=(name, source, profile, logging, view, stop)),
+            threading.Thread(target=_supervise_source, args=(name, source, profile, logging, view, stop)),
             SourceReporter(name, profile, view, stop),
         ]
     if config.transforms is not None:
@@ -47,7 +47,7 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
     log.close()
 
 
-def _keep_source(
+def _supervise_source(
     name: str, source: Any, profile: Profile, logging: dict[str, str], view: SourceView, stop: threading.Event
 ) -> None:
     order = {"kind": "source", "name": name, "source": source, "logging": logging}

@@ -49,7 +49,7 @@ class TransformRunner:
         self.admin = Admin(given=profile, timeout_s=5)
         self.admin.api  # noqa: B018 - a missing admin.url is refused at the start
         self.pins = Pins(trust, profile.realm or profile.login[1])
-        self._keepers: dict[str, TransformSupervisor] = {}
+        self._supervisors: dict[str, TransformSupervisor] = {}
         self._complaints: set[str] = set()
 
     def run(self) -> None:
@@ -68,25 +68,25 @@ class TransformRunner:
         finally:
             self.stop.set()
             self._follow([])
-            for keeper in self._keepers.values():
-                keeper.join()
+            for supervisor in self._supervisors.values():
+                supervisor.join()
 
     def _follow(self, items: list[Message]) -> set[str]:
         assigned, complaints = {item["name"]: item for item in items}, set()
-        for name in self._keepers.keys() - assigned.keys():
-            self._keepers[name].withdrawn.set()
-            if not self._keepers[name].is_alive():
-                del self._keepers[name]
+        for name in self._supervisors.keys() - assigned.keys():
+            self._supervisors[name].withdrawn.set()
+            if not self._supervisors[name].is_alive():
+                del self._supervisors[name]
         for name, item in assigned.items():
-            old = self._keepers.get(name)
+            old = self._supervisors.get(name)
             if self.pins.is_outdated(name, item["serial"]):
                 complaints.add(
                     f"the transform {name} is refused: its serial number {item['serial']} is older than "
                     f"the one in {self.pins.path}"
                 )
             elif old is None or not old.is_alive():
-                self._keepers[name] = TransformSupervisor(self, item)
-                self._keepers[name].start()
+                self._supervisors[name] = TransformSupervisor(self, item)
+                self._supervisors[name].start()
             elif old.serial != item["serial"]:
                 old.withdrawn.set()  # The new version shares the transactional id, so it waits.
             else:
