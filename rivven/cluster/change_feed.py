@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from contextlib import suppress
 from itertools import takewhile
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -15,6 +14,7 @@ from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEvent, TopicRenamed, creation
+from rivven.core.tasks import wait_for_event
 
 KEPT_ITEMS_MAX = 10_000
 """Events, and the rows, rules and members in them. The newest change is kept whatever its size."""
@@ -57,9 +57,7 @@ class ChangeFeed:
 
     async def wait(self, seconds: float) -> None:
         """Return after the next commit, or after that time."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._committed.wait()
+        await wait_for_event(self._committed, seconds)
 
     def _begin(self) -> None:
         self._oldest, self._items = self.index, 0

@@ -15,6 +15,7 @@ import threading
 from types import SimpleNamespace
 
 from rivven.core.file_places import WatchedDirectory
+from rivven.core.tasks import wait_for_event
 
 START_S = 2.0
 """Files are polled for this long at first, so that the start of the broker need not import watchfiles."""
@@ -199,9 +200,7 @@ class EventListener:
 
     async def heard(self, timeout_s: float) -> None:
         """Wait until something may have changed since the last call, or until the timeout."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._heard.wait()
+        await wait_for_event(self._heard, timeout_s)
         self._heard.clear()
 
     def wake(self) -> None:

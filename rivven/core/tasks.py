@@ -8,9 +8,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 _log = logging.getLogger("rivven.tasks")
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> None:
+    """Returns when the event is set or the timeout has passed. None means no timeout."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 class Tasks:

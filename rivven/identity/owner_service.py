@@ -13,6 +13,7 @@ from msgspec import msgpack
 from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RevokeTokensOf, Tokens
+from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.users import Users
 from rivven.types import Principal
@@ -38,9 +39,7 @@ class MissingOwners:
     async def follow(self) -> None:
         """Ask again until cancelled, because the last node may lose a user by a restart."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ASK_SECONDS if self._names else None):
-                    await self._added.wait()
+            await wait_for_event(self._added, ASK_SECONDS if self._names else None)
             self._added.clear()
             with suppress(RivvenError):
                 await self._look()

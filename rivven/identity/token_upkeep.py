@@ -18,7 +18,7 @@ from rivven.clock import Clock, counted_from_now
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token, TokenStored
 from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, RevokeTokensOf, Tokens
-from rivven.core.tasks import Tasks
+from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.authenticator import Credential
 from rivven.identity.service import Authentication
@@ -131,9 +131,7 @@ class ApiTokens:
                     heapq.heappop(self._ends)
                 self._sessions.recheck_soon("")
             wait_s = min(LOOK_S, self._ends[0] - now if self._ends else LOOK_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, wait_s)
             # Sessions must end on time even while the metadata cannot be changed.
             if self._storing is None or self._storing.done():
                 self._storing = self._tasks.spawn(self._store_uses(STORED_EVERY_MS), "last uses of tokens")

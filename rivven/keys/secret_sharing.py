@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from rivven.cluster.links import Links
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret, secret_digest
+from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.keys.secrets import Secrets
 
@@ -105,9 +106,7 @@ class SecretSharing:
         while True:
             self._changed.clear()
             await self.look()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_SECONDS):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, LOOK_SECONDS)
 
     async def look(self) -> None:
         self._adopt()

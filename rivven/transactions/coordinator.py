@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
-from rivven.core.tasks import Tasks
+from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
 from rivven.shards.journal import PartitionStore
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
@@ -120,9 +120,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
 
     async def _wait_ended(self, transactional_id: str) -> None:
         if ended := self._ending.get(transactional_id):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PATIENCE_SECONDS):
-                    await ended.wait()
+            await wait_for_event(ended, PATIENCE_SECONDS)
 
     async def _resume(self, shard: _Shard) -> None:
         shard.runner.on_commit.append(partial(self._committed, shard))

@@ -28,7 +28,7 @@ from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.failures import FINAL_CODES, ExitCode, StartFailed, address_failure
-from rivven.core.tasks import Tasks
+from rivven.core.tasks import Tasks, wait_for_event
 from rivven.log.files import OsFiles
 from rivven.log.identity import DirectoryRefused, lock_directory
 from rivven.server.listener import bind_sockets
@@ -228,9 +228,7 @@ class ProcessSupervisor:
                 how = f"with code {code:d}" if code >= 0 else f"by signal {-code}"
                 _log.error("node %d has ended %s; it starts again in %g s", node_id, how, pause)
                 notify(os.environ, f"STATUS=node {node_id} has ended {how}")
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
-                        await process.ending.wait()
+                await wait_for_event(process.ending, pause)
                 pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
                 process.restarts += 1
         if not self._stop.is_set():

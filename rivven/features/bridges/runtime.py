@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
 from rivven.app.services import Services
 from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridges
+from rivven.core.tasks import wait_for_event
 from rivven.errors import InvalidRequest
 from rivven.features.bridges.controller import BridgeFollower, BridgeParts
 from rivven.features.bridges.copy_audit import CopyAudit
@@ -137,6 +137,4 @@ class LiveBridges:
                 follower = BridgeFollower(due[name], self._parts, told.setdefault(due[name].bridge_id, set()))
                 running[name] = due[name], s.tasks.spawn(follower.run(), f"follow the bridge {name}")
             s.metrics.bridges.keep(due, every)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_LOOK_SECONDS):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, _LOOK_SECONDS)

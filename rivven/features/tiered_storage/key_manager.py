@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 from weakref import WeakValueDictionary
@@ -22,6 +21,7 @@ from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.remote_keys import HoldRemoteKey, ReleaseRemoteKey, RemoteKeyState, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed, Topic
+from rivven.core.tasks import wait_for_event
 from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.held_topics import CALLS_MAX
 from rivven.keys.store_copy import StoreCopies
@@ -97,9 +97,7 @@ class RemoteKeyManager:
             self._changed.clear()
             due, self._due = iter(list(self._due | self.problems)), {}
             await asyncio.gather(*(self._look_after_all(due, delay >= 1) for _ in range(CALLS_MAX)))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay if self.problems else None):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, delay if self.problems else None)
             delay = min(2 * delay, RETRY_SECONDS_MAX) if self.problems else RETRY_SECONDS_MIN
 
     async def _look_after_all(self, topic_ids: Iterable[UUID], lasting: bool) -> None:

@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -19,6 +18,7 @@ from rivven.cluster.metadata.key_orders import KeyOrders
 from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyState, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
+from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
@@ -101,9 +101,7 @@ class Resealer:
             for topic_id in topic_ids:
                 await self._reseal_topic(self.keeper.state(topic_id))
             delay = min(2 * delay, FAILURE_SECONDS_MAX) if self._problems else LOOK_SECONDS
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay if topic_ids else None):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, delay if topic_ids else None)
 
     async def _reseal_topic(self, state: RemoteKeyState) -> None:
         topic_id, problem = state.topic_id, ""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import zlib
-from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
@@ -24,6 +23,7 @@ from rivven.cluster.metadata.nodes import NodeEvent
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
 from rivven.cluster.replicas import Replicas
+from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.cluster.claims import KeyClaims
@@ -91,9 +91,7 @@ class OrderWorker:
     async def follow(self) -> None:
         delay = RETRY_SECONDS_MIN
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay if self.problems else LOOK_SECONDS):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, delay if self.problems else LOOK_SECONDS)
             self._changed.clear()
             await self.work()
             delay = min(2 * delay, LOOK_SECONDS) if self.problems else RETRY_SECONDS_MIN

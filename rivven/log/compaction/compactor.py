@@ -13,13 +13,12 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 from uuid import UUID
 
 from rivven.clock import Clock
-from rivven.core.tasks import Tasks
+from rivven.core.tasks import Tasks, wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.checkpoint import PartitionKey
@@ -175,9 +174,7 @@ class Compactor:
         while True:
             lane.wake.clear()
             if not await self._clean_next(lane):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._backoff_ms / 1000):
-                        await lane.wake.wait()
+                await wait_for_event(lane.wake, self._backoff_ms / 1000)
 
     def set_backoff(self, backoff_ms: int) -> None:
         """Change the pause between rounds. This ends the current pause, which may be very long."""

@@ -8,7 +8,6 @@ place. It must not make keys, and never writes plaintext.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from rivven.clock import Clock
+from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log.checkpoint import PartitionKey
@@ -159,9 +159,7 @@ class Reencryptor:
         while True:
             self._asked.clear()
             await self.run_round()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ROUND_SECONDS):
-                    await self._asked.wait()
+            await wait_for_event(self._asked, ROUND_SECONDS)
 
     async def run_round(self) -> None:
         """Advance every topic as far as is possible now."""

@@ -10,7 +10,6 @@ import asyncio
 import logging
 import os
 from collections.abc import Sequence
-from contextlib import suppress
 
 from rivven.app.services import Services, Stage
 from rivven.audit.aggregation import Decisions
@@ -22,6 +21,7 @@ from rivven.audit.trail import PERIOD_SECONDS
 from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.core.shares import room
+from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
@@ -159,9 +159,7 @@ class TenantTrails:
 
     async def _send(self, topic: str, outbox: _Outbox) -> None:
         assert outbox.hurry is not None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LINGER_SECONDS):
-                await outbox.hurry.wait()
+        await wait_for_event(outbox.hurry, LINGER_SECONDS)
         lines: list[bytes] = []
         delay = RETRY_SECONDS_MIN
         while lines or outbox.waiting or outbox.lost:
