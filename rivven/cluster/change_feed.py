@@ -17,14 +17,15 @@ from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicEven
 from rivven.core.tasks import wait_for_event
 
 KEPT_ITEMS_MAX = 10_000
-"""Events, and the rows, rules and members in them. The newest change is kept whatever its size."""
+"""The feed's size limit, in events plus the partition states, ACLs and members in them. The newest change is
+kept whatever its size."""
 
 _HISTORY = 1 << 40
-"""Indexes that are this far apart belong to different histories."""
+"""The jump of the feed's index at each metadata recovery, which separates the histories before and after."""
 
 
 class MetadataChange(NamedTuple):
-    """The events of one command. `topics` has the names that they concern, which may be deleted since."""
+    """The events of one command. `topics` has the names of their topics, which may be deleted by now."""
 
     at: int
     events: tuple[Any, ...]
@@ -33,11 +34,11 @@ class MetadataChange(NamedTuple):
 
 
 class ChangeFeed:
-    """Keeps what is committed from its creation on. Belongs to the event loop."""
+    """Buffers the metadata changes that are committed after its creation. Runs on the event loop."""
 
     def __init__(self, metadata: MetadataService, now_ms: int) -> None:
         self._metadata = metadata
-        # A single node counts its entries anew at each start, so the time keeps its indexes apart.
+        # A single node restarts its index at each start, so the start time keeps feed indexes unique.
         self._base = 0 if metadata.image.nodes.by_id else now_ms * 1000
         self._committed = asyncio.Event()
         self._begin()
@@ -45,18 +46,18 @@ class ChangeFeed:
 
     @property
     def index(self) -> int:
-        """The place of the image. It leaps at a recovery, which uses the indexes of lost entries again."""
+        """The feed index of the current image. It jumps at a recovery, which reuses lost Raft indexes."""
         recoveries = self._metadata.image.nodes.counter // RECOVERY_LEAP
         return self._base + recoveries * _HISTORY + self._metadata.index
 
     def since(self, index: int) -> list[MetadataChange] | None:
-        """The later changes, or None if they are not all kept. Another node may be ahead of this one."""
+        """Returns the changes after `index`, or None if some are gone. `index` may be from a node ahead."""
         if not self._oldest <= index <= self.index + (0 if self._base else _HISTORY // 2):
             return None
         return list(takewhile(lambda change: change.at > index, reversed(self._changes)))[::-1]
 
     async def wait(self, seconds: float) -> None:
-        """Return after the next commit, or after that time."""
+        """Returns after the next metadata commit, or after `seconds`."""
         await wait_for_event(self._committed, seconds)
 
     def _begin(self) -> None:
@@ -65,7 +66,7 @@ class ChangeFeed:
         self._names = {topic.topic_id: topic.name for topic in self._metadata.image.topics.values()}
 
     def _as_clients_see(self, event: Any) -> tuple[Any, ...]:
-        """A kept topic is deleted, and a restored one is created."""
+        """Maps an event to the clients' view: a soft delete is a deletion, and a restore is a creation."""
         if isinstance(event, TopicRenamed) and event.kept is None:
             topic = self._metadata.image.topics_by_id.get(event.topic_id)
             return () if topic is None else creation(replace(topic, name=event.name))

@@ -20,10 +20,10 @@ Buffers = Sequence[bytes | bytearray | memoryview]
 
 
 class Call(IntEnum):
-    """What one node asks of another. The numbers are sent, so they never change."""
+    """The RPC types between nodes. The numbers are on the wire, so they never change."""
 
     GREET = 1
-    """The only call that a peer may make without being a member."""
+    """The handshake: the only call that a peer may make without being a member."""
     HEARTBEAT = 2
     STEP = 3
     SNAPSHOT = 4
@@ -48,7 +48,7 @@ class Call(IntEnum):
 
 
 class Unreachable(RivvenError):
-    """Nothing of the call was sent. The message says why, for an operator."""
+    """The peer could not be reached, so the request was not sent. The message tells an operator why."""
 
     code = ErrorCode.BROKER_NOT_AVAILABLE
 
@@ -58,13 +58,13 @@ class Incompatible(Unreachable):
 
 
 class Unanswered(RivvenError):
-    """The call may have arrived, but the connection or the time ended before its answer came."""
+    """The request may have arrived, but the connection closed or the call timed out before the response."""
 
     code = ErrorCode.REQUEST_TIMED_OUT
 
 
 def decoded(body: memoryview, kind: type[T]) -> T:
-    """The MessagePack body of a call or an answer. Raises InvalidRequest."""
+    """Decodes the MessagePack body of a peer's request or response. Raises InvalidRequest."""
     try:
         return msgpack.decode(body, type=kind)
     except MsgspecError as error:
@@ -72,7 +72,7 @@ def decoded(body: memoryview, kind: type[T]) -> T:
 
 
 class Peer(Struct, frozen=True):
-    """A node that has proved that it has the secret and the key with this fingerprint."""
+    """An authenticated node: it has proved that it holds the cluster secret and the key of `fingerprint`."""
 
     node_id: int
     fingerprint: str
@@ -83,18 +83,19 @@ class Peer(Struct, frozen=True):
 
 
 Handler = Callable[[Peer, memoryview], Awaitable[Buffers] | None]
-"""Is called in order of arrival, and may keep the request. What it returns runs beside later calls, and is
-cancelled if the connection ends. A RivvenError reaches the caller. The handler of a cast returns None."""
+"""An RPC handler. It is called in arrival order, and may keep the request buffer. The awaitable that it
+returns runs concurrently with later calls, and is cancelled if the connection ends. A RivvenError reaches the
+caller. The handler of a one-way message (`cast`) returns None."""
 
 
 class Roster(Protocol):
     """Who belongs to the cluster, as far as this node knows."""
 
     cluster_id: str
-    """Empty on a node that is about to join."""
+    """The cluster's id, or empty on a node that has not joined yet."""
 
     def hello(self) -> bytes:
-        """What this node says about itself at each login."""
+        """Returns the encoded identity that this node sends at each peer login."""
         ...
 
     def address_of(self, node_id: int) -> str | None: ...
@@ -109,43 +110,43 @@ class Links(Protocol):
 
     @property
     def fingerprint(self) -> str:
-        """Identifies this node's key."""
+        """The fingerprint of this node's key."""
         ...
 
     @property
     def address(self) -> str:
-        """Where the others reach this node."""
+        """The address at which other nodes reach this node."""
         ...
 
     @property
     def secret_ids(self) -> tuple[str, ...]:
-        """Harmless names of the cluster secrets that this node accepts. It uses the first."""
+        """Non-secret ids of the cluster secrets that this node accepts. It logs in with the first secret."""
         ...
 
     def derived_keys(self, purpose: bytes) -> dict[str, bytes]:
-        """A key of 32 bytes for each of `secret_ids`, in the same order."""
+        """Derives a 32-byte key for `purpose` from each cluster secret, in the order of `secret_ids`."""
         ...
 
     def serve(self, call: Call, handler: Handler) -> None: ...
 
     async def call(self, node_id: int, call: Call, request: Buffers, seconds: float) -> memoryview:
-        """Ask a member. Raises Unreachable, Unanswered, or its handler's error with code and message."""
+        """Calls a member and returns its response. Raises Unreachable, Unanswered, or the handler's error."""
         ...
 
     def cast(self, node_id: int, call: Call, message: bytes) -> bool:
-        """Send without an answer. Returns False if the message was dropped."""
+        """Sends a one-way message. Returns False if the message was dropped."""
         ...
 
     async def greet(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
-        """Make the call GREET to whichever node is at an address, on a connection of its own."""
+        """Sends the handshake (GREET) to whichever node is at `address`, on a connection of its own."""
         ...
 
     def refuses(self, node_id: int) -> bool:
-        """Whether the last attempt to connect found that no process listens there."""
+        """Whether the last attempt to connect to the node was refused, so that no process listens there."""
         ...
 
     def recheck(self) -> None:
-        """The roster has changed: close the connections of peers that are no longer members."""
+        """Closes the connections of peers that are no longer members. Call it after the roster changes."""
         ...
 
 
@@ -156,7 +157,7 @@ class QuorumMember(Struct, frozen=True):
     voter: bool
     log_end: int
     silent_ms: int
-    """The time since its last heartbeat, or -1 if there was none."""
+    """The time since the node's last heartbeat, or -1 if there was none."""
     secret_ids: tuple[str, ...]
     clock_offset_ms: int
     """How far the node's clock is ahead of the controller's."""
@@ -164,7 +165,7 @@ class QuorumMember(Struct, frozen=True):
 
 
 class Quorum(Struct, frozen=True):
-    """The state of the metadata log."""
+    """The state of the metadata log's Raft quorum, as the controller reports it."""
 
     leader: int
     term: int
@@ -174,18 +175,18 @@ class Quorum(Struct, frozen=True):
 
 
 class Membership(Protocol):
-    """This node's place in the cluster."""
+    """This node's membership in the cluster: its registration, its lease, and its view of the quorum."""
 
     node_id: int
     epoch: int
-    """The node epoch of its newest registration, which the image has by then. It is 0 before the first."""
+    """The epoch of this node's newest registration, set once the image has it. 0 before the first."""
     on_registered: list[Callable[[], None]]
     isolated: bool
     """Whether this node has had no lease for so long that `cluster.isolated` applies."""
 
     @property
     def leased(self) -> bool:
-        """Whether the voters have heard this node so recently that they cannot have fenced it."""
+        """Whether this node holds a lease: the voters answered so recently that it cannot be fenced yet."""
         ...
 
     @property
@@ -195,11 +196,11 @@ class Membership(Protocol):
 
     @property
     def controller(self) -> int:
-        """The node that leads the metadata, or -1."""
+        """The controller's node id, or -1 if there is none."""
         ...
 
     async def quorum(self) -> Quorum:
-        """Ask the controller. Raises RivvenError if there is none."""
+        """Fetches the state of the Raft quorum from the controller. Raises RivvenError if there is none."""
         ...
 
     @property
@@ -209,13 +210,13 @@ class Membership(Protocol):
 
     @property
     def voters(self) -> list[int]:
-        """The nodes that vote, as far as this node knows."""
+        """The node ids of the Raft voters, as far as this node knows."""
         ...
 
     async def disks(self) -> Disks:
-        """What the live nodes say about their disks within a few seconds."""
+        """Returns the disk reports of the live nodes that answer within a few seconds."""
         ...
 
     async def unheard(self) -> list[int]:
-        """The nodes that do not confirm, within a few seconds, that they have this node's changes."""
+        """Returns the nodes that do not confirm in time that they have this node's metadata changes."""
         ...

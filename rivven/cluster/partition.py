@@ -1,7 +1,7 @@
 """One partition as the API layer sees it: the log, its high watermark, its waiters, and append order.
 
 On a single node, records are committed as soon as its disk has them. In a cluster, the subclass
-`replication.replica.Replica` also waits for the other copies.
+`replication.replica.Replica` also waits for the ISR.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class AppendSlot:
-    """A place in a principal's append order, held while a batch is opened or recompressed off the loop."""
+    """A place in a principal's append order, held while a thread decodes or recompresses a batch."""
 
     __slots__ = ("_lines", "_who", "action")
 
@@ -53,7 +53,7 @@ class AppendSlot:
 
 
 class Partition:
-    """Belongs to the event loop. `topic_name` changes when a deleted topic is kept or restored."""
+    """A local partition, used on the event loop. `topic_name` changes at a soft delete or a restore."""
 
     __slots__ = (
         "_commit_waiters",
@@ -72,10 +72,10 @@ class Partition:
 
     leads = True
     row: PartitionRow | None = None
-    """The row by which it has its role. None on a single node."""
+    """The partition state from which the replica has its role. None on a single node."""
     epoch_start = 0
-    """The log end when this node began to lead. A high watermark below it may be older than one that the
-    previous leader gave out."""
+    """The log end offset when this node became leader. A high watermark below it may be lower than one that
+    the previous leader reported to clients."""
     led_since = float("-inf")
     """When this node began to lead, as a time of the event loop."""
 
@@ -85,9 +85,9 @@ class Partition:
         self.index = index
         self.deleted = False
         self.kept = is_kept(topic_name)
-        """Whether its topic is deleted but can be restored. Only the broker itself may use it then."""
+        """Whether the topic is soft-deleted and can be restored. Only the broker itself may use it then."""
         self.offline_listener: Callable[[], None] | None = None
-        """Called once when the log goes offline, which makes earlier answers about it stale."""
+        """Called once when the log goes offline, so that cached responses about it are invalidated."""
         self._commit_waiters: CommitWaiters | None = None
         self._fetch_waiters: set[Wakeable] | None = None
         self._slots: dict[Hashable, deque[AppendSlot]] | None = None
@@ -96,7 +96,7 @@ class Partition:
         self.attach(log)
 
     def attach(self, log: PartitionLog) -> None:
-        """Become the owner of a log."""
+        """Makes `log` this partition's log, and subscribes to its progress and its write failures."""
         self.log = log
         self.high_watermark = log.acknowledgeable_end
         log.high_watermark = lambda: self.high_watermark
@@ -114,7 +114,7 @@ class Partition:
 
     @property
     def log_start_offset(self) -> int:
-        """The start of the whole log. Records from here to the local start are only in the bucket."""
+        """The log start offset across both tiers. Records below the local start are only in the bucket."""
         return self.log.log_start_offset if self.remote is None else self.remote.start
 
     @property
@@ -135,7 +135,7 @@ class Partition:
 
     @property
     def last_stable_offset(self) -> int:
-        """Every transaction with a record below it has a committed marker. Ask after `check_online`."""
+        """The offset below which every transaction has a committed marker. Call `check_online` first."""
         return self.log.stable_end(self.high_watermark)
 
     @property
@@ -156,23 +156,23 @@ class Partition:
 
     @property
     def leased(self) -> bool:
-        """Whether the controller cannot have given up on this leader. A single node has no successor."""
+        """Whether this leader holds a lease, so that it cannot have been replaced. True on a single node."""
         return True
 
     async def confirm(self, since: float | None = None) -> None:
-        """Wait until no other node can have led, before a read is answered from this copy.
+        """Waits for proof that this node is still the leader, before a read is answered from this replica.
 
-        The lease will do, unless the proof must be newer than the monotonic time `since`. Such a proof
-        holds even if all clocks have stood still. Raises NOT_LEADER_OR_FOLLOWER.
+        The lease is enough, unless the proof must be newer than the monotonic time `since`. Such a proof
+        holds even if all clocks were paused. Raises NOT_LEADER_OR_FOLLOWER.
         """
 
     def elected(self, node_id: int) -> bool:
-        """Whether this replica leads, or `waits_for_head` in order to lead."""
+        """Whether this replica is the leader, or is elected and still `waits_for_head`."""
         return True
 
     @property
     def waits_for_head(self) -> bool:
-        """Whether it must compare its log with the bucket before it serves, after an unclean election."""
+        """Whether an uncleanly elected replica must compare its log with the bucket before it serves."""
         return False
 
     @contextmanager
@@ -181,16 +181,16 @@ class Partition:
         yield
 
     def follower_end(self, node_id: int) -> int:
-        """Up to where a follower has stored the log, as far as its leader knows. -1 if that is unknown."""
+        """Returns a follower's log end offset as the leader knows it, or -1 if it is unknown."""
         return -1
 
     async def wait_log_start(self, offset: int) -> None:
-        """Wait until the live synced followers have deleted all below `offset`. Raises RivvenError."""
+        """Waits until the log start offset of every in-sync follower reaches `offset`. Raises RivvenError."""
 
     # -- deleting --------------------------------------------------------------------------------------------
 
     async def delete_records(self, offset: int) -> int:
-        """As the leader, move the start of the whole log to a committed offset. Returns the start.
+        """On the leader, moves the log start offset up to a committed `offset`, and returns the new one.
 
         Raises OFFSET_OUT_OF_RANGE, and KAFKA_STORAGE_ERROR if the disk or the bucket refuses.
         """
@@ -215,13 +215,13 @@ class Partition:
 
     @property
     def has_slots(self) -> bool:
-        """Whether somebody holds a place in the append order."""
+        """Whether any `AppendSlot` is reserved and has not run yet."""
         return bool(self._slots)
 
     def in_order(self, who: Hashable, action: Callable[[], None]) -> None:
-        """Run an append now, or after those of the same principal whose batches are still being opened.
+        """Runs an append now, or after the same principal's earlier batches that are still being decoded.
 
-        Nobody is promised an order between principals, and one's batch must not hold up the others.
+        Order is not promised between principals, and one principal's batch must not delay the others.
         """
         if self._slots:
             AppendSlot(self._slots, who).run(action)
@@ -241,7 +241,7 @@ class Partition:
         return entry is not None and entry.epoch == producer_epoch and entry.in_transaction
 
     def transaction_guard(self) -> tuple[int, int]:
-        """Take this before asking whether a batch belongs to a transaction; see `guard_holds`."""
+        """Returns a token for `guard_holds`. Take it before verifying that a batch is in a transaction."""
         return self.leader_epoch, self.log.written_end
 
     def guard_holds(self, guard: tuple[int, int], producer_id: int) -> bool:
@@ -266,7 +266,7 @@ class Partition:
         Raises INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, and what `append` raises.
         """
         self.check_online()
-        if not self.leads:  # A follower's state may be outdated, so it must not fence anybody.
+        if not self.leads:  # A follower's producer state may be stale, so it must not fence a producer.
             raise NotLeaderOrFollower
         self.log.usable().producers.check_marker(producer_id, producer_epoch, marker, transaction_version)
         return self.append_internal(build_marker(producer_id, producer_epoch, marker, now_ms), now_ms)
@@ -315,7 +315,7 @@ class Partition:
         self._fetch_waiters.add(waiter)
 
     def remove_fetch_waiter(self, waiter: Wakeable) -> None:
-        """Stop waking; unknown waiters are ignored."""
+        """Unregisters a fetch waiter. An unknown waiter is ignored."""
         if self._fetch_waiters is not None:
             self._fetch_waiters.discard(waiter)
             if not self._fetch_waiters:
@@ -338,7 +338,7 @@ class Partition:
         self._advance(log, log.acknowledgeable_end)
 
     def _advance(self, log: LogStore, end: int) -> None:
-        """Raise the high watermark to `end`, and tell the waiters of that or of the log's failure."""
+        """Raises the high watermark to `end` and wakes the waiters, or fails them if the log is offline."""
         moved = end > self.high_watermark
         if moved:
             self.high_watermark = end
@@ -353,12 +353,12 @@ class Partition:
             self._wake_fetches()
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
-        """Appends that had returned could not be written: their offsets will be given to others."""
+        """Fails the waiters from `from_offset` on: their write failed, and the offsets will be reused."""
         if self._commit_waiters:
             self._commit_waiters.fail(error, from_offset)
 
     def downloaded(self) -> None:
-        """A read from the bucket has ended."""
+        """Wakes the waiting fetches when a download from the bucket has ended."""
         self._wake_fetches()
 
     def _wake_fetches(self) -> None:
@@ -380,11 +380,11 @@ class Partition:
         await future
 
     def bytes_available(self, offset: int, bound: int, cap: int) -> int:
-        """About how many bytes lie between two offsets. Those in the bucket count once they are in memory."""
+        """Estimates the bytes from `offset` to `bound`. Tiered records count once they are downloaded."""
         if self.remote is None or offset >= self.log.log_start_offset:
             return self.log.reader.bytes_available(offset, bound, cap)
         return cap if self.remote.ready(offset) else 0
 
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
-        """Committed batches from `offset`, cold reads allowed."""
+        """Returns committed batches from `offset` on, reading them from the disk on a thread if needed."""
         return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)

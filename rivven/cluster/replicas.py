@@ -1,6 +1,6 @@
 """All partitions of this node: found by topic name, created and deleted as the committed metadata says.
 
-Effects follow commit: `sync_with` is called with each new committed image and makes the log directory agree.
+The disk changes only after a commit: `sync_with` gets each committed image, and updates the log directory.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _NO_RETENTION = {"retention.ms": "-1", "retention.bytes": "-1"}
 
 
 class TopicView(Protocol):
-    """The part of a topic's metadata that is needed here."""
+    """The part of a topic's metadata that `Replicas` reads."""
 
     @property
     def name(self) -> str: ...
@@ -52,7 +52,7 @@ class TopicView(Protocol):
 
 
 class ImageView(Protocol):
-    """The part of the metadata image that is needed here."""
+    """The part of the metadata image that `Replicas` reads."""
 
     @property
     def topics_by_id(self) -> Mapping[UUID, TopicView]: ...
@@ -65,7 +65,7 @@ class ImageView(Protocol):
 
 
 class ReplicaKeys(SegmentKeys, Protocol):
-    """The key operations that are needed here, in addition to those that the log needs."""
+    """The encryption key operations that `Replicas` needs, in addition to those that the log needs."""
 
     async def forget(self, topic_id: UUID) -> None:
         """Destroy the keys of a deleted topic. Raises RivvenError."""
@@ -90,9 +90,9 @@ class _HostedTopic:
 
 
 class Replicas:
-    """Belongs to the event loop; creation and deletion of directories are serialised by one lock.
+    """This node's partitions, used on the event loop. One lock serialises creating and deleting directories.
 
-    `keys` are None where nothing was ever encrypted. With a `node_id`, only the partitions whose rows name
+    `keys` is None if nothing was ever encrypted. With a `node_id`, only the partitions that are assigned to
     that node are hosted.
     """
 
@@ -111,24 +111,24 @@ class Replicas:
         self._topics: dict[str, _HostedTopic] = {}
         self._names: dict[UUID, str] = {}
         self._unchecked: set[UUID] = set()
-        """Topics for the next `sync_with`: they could not be hosted, or may be deleted since they were."""
+        """Topics that the next `sync_with` rechecks: hosting failed, or they may have been deleted since."""
         self.unhosted: set[UUID] = set()
-        """Topics of which the disk has refused a partition."""
+        """Topics with a partition that could not be created on the disk."""
         self._lock = asyncio.Lock()
         self.version = 0
-        """Rises with every change of what `partition` finds, of settings or of a leader epoch, for caches."""
+        """For cache invalidation: rises when the set of partitions, a config or a leader epoch changes."""
         self.cut_off = False
         """Whether this node has not reached the voters for a while, so that its metadata may be outdated."""
         self.on_role: list[Callable[[Partition], None]] = []
         """Called in a cluster after a partition began or ceased to lead, or leads in another epoch."""
         self.review: Callable[[Partition], None] | None = None
-        """Gives a copy the role that it has in the newest image, or takes a removed copy's role away."""
+        """Gives a replica the role that it has in the newest image, or ends the role of a removed replica."""
         self.before_deletion: Callable[[UUID], Awaitable[None]] | None = None
-        """Gets a last look at the files and keys of a deleted topic."""
+        """Called with the id of a deleted topic, before its files and keys are removed."""
         self.has_bucket = self.backs_up = False
-        """What `storage.remote` says. With a backup, every partition but the transactions' is uploaded."""
+        """Whether `storage.remote` has a bucket, and backs up all topics but the transaction log to it."""
         self.era_of: Callable[[UUID], int] = lambda _topic_id: 0
-        """How often the remote part of a topic was deleted."""
+        """Returns a topic's era: the number of times that its data in the bucket was deleted."""
         self.with_remote: dict[Partition, None] = {}
         """The partitions whose `remote` is set."""
         self._kind = Partition
@@ -145,9 +145,10 @@ class Replicas:
         return None if hosted is None else hosted.by_index.get(index)
 
     def leader(self, topic: str, index: int, *, kept: bool = False) -> Partition:
-        """A partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION and NOT_LEADER_OR_FOLLOWER.
+        """Returns a partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION,
+        NOT_LEADER_OR_FOLLOWER.
 
-        Only the broker itself may ask for one that is `kept`.
+        `kept` also allows a soft-deleted topic, and is only for the broker's own use.
         """
         hosted = self._topics.get(topic)
         partition = None if hosted is None else hosted.by_index.get(index)
@@ -158,11 +159,11 @@ class Replicas:
         return partition
 
     def readable(self, topic: str, index: int) -> Partition:
-        """Like `leader`, but the copy of a synced follower will do."""
+        """Like `leader`, but also returns a follower replica that is in the ISR."""
         partition = self.partition(topic, index)
         if partition is None or partition.kept:
             raise self._not_here(topic, index)
-        # A copy outside the synced set may hold records that an unclean election has given up.
+        # A replica outside the ISR may hold records that an unclean election has discarded.
         if not partition.leads and (partition.row is None or self._node_id not in partition.row.synced):
             raise NotLeaderOrFollower
         return partition
@@ -191,12 +192,12 @@ class Replicas:
         return topic.topic_id in image.mirrors
 
     def begins_later(self, partition: Partition) -> bool:
-        """Whether it is a new mirror that has yet to move its start to where its source began."""
+        """Whether the partition is a new mirror whose log start offset is still below its source's."""
         mirror = None if self._image is None else self._image.mirrors.get(partition.topic_id)
         return mirror is not None and partition.log_start_offset < mirror.start_of(partition.index)
 
     def __iter__(self) -> Iterator[Partition]:
-        """The caller may pause between partitions, and must then expect deleted ones."""
+        """Yields all partitions. A caller that awaits between them may get partitions deleted meanwhile."""
         for hosted in list(self._topics.values()):
             yield from hosted.partitions
 
@@ -206,12 +207,12 @@ class Replicas:
     # -- following the metadata ------------------------------------------------------------------------------
 
     def observe(self, image: ImageView) -> None:
-        """Learn of the committed image, which a snapshot may have replaced. Nothing older is hosted."""
+        """Adopts the committed image, which a snapshot may have replaced. An older image is ignored."""
         if self._image is None or image.version >= self._image.version:
             self._image = image
 
     def follow_name(self, topic_id: UUID) -> None:
-        """Hide a kept topic from clients at once, or show a restored one. This needs no disk."""
+        """Applies a rename at once, without I/O: hides a soft-deleted topic, or shows a restored one."""
         name, topic = self._names.get(topic_id), self._committed(topic_id)
         if name is not None and topic is not None and name != topic.name:
             hosted = self._topics[name]
@@ -219,7 +220,7 @@ class Replicas:
                 self._name(hosted, topic.name)
 
     def _name(self, hosted: _HostedTopic, name: str) -> None:
-        """A topic that still has the name waits under its `kept_name` for its own change."""
+        """Renames a hosted topic. Another topic with that name moves to its `kept_name` until its update."""
         if (other := self._topics.get(name, hosted)) is not hosted:
             self._name(other, kept_name(name, other.topic_id))
         if self._topics.get(hosted.name) is hosted:
@@ -259,7 +260,7 @@ class Replicas:
             await self._remove_moved()
 
     async def _sync(self, ids: list[UUID]) -> list[UUID]:
-        """Returns the topics that changed while their keys were loaded."""
+        """Syncs the topics with the image. Returns those that changed while their keys were loading."""
         due = {
             key: topic
             async for key in pausing(ids)
@@ -290,7 +291,7 @@ class Replicas:
         return None if self._image is None else self._image.topics_by_id.get(topic_id)
 
     def _newest(self, topic: TopicView) -> TopicView | None:
-        """The topic as it is now, None if it was deleted."""
+        """Returns the topic's newest metadata, or None if it was deleted."""
         if self._image is None or self._image.version < topic.version:
             return topic
         return self._committed(topic.topic_id)
@@ -300,14 +301,14 @@ class Replicas:
         return known is not None and (known.topic_id, known.version) == (topic.topic_id, topic.version)
 
     def _hosts_as_it_is(self, topic: TopicView) -> bool:
-        """Whether at most roles have changed, which needs neither keys nor the disk."""
+        """Whether the topic's configs and local partitions are unchanged, so no keys or I/O are needed."""
         known = self._topics.get(topic.name)
         if known is None or (known.topic_id, known.configs) != (topic.topic_id, topic.configs):
             return False
         return known.by_index.keys() == set(self._wanted(topic))
 
     async def _host_newest(self, prepared: TopicView) -> bool:
-        """Returns False if the topic may need other keys by now than those that were loaded for it."""
+        """Hosts the topic's newest version. Returns False if that may need keys that are not loaded yet."""
         topic = self._newest(prepared)
         if topic is None:
             return True
@@ -349,7 +350,7 @@ class Replicas:
                 return
         if hosted is None:
             hosted = _HostedTopic(topic)
-        if self._node_id is not None:  # so that a deletion finds what is made, even if the rest fails
+        if self._node_id is not None:  # Register now, so that a deletion finds a half-created topic.
             self._name(hosted, self._newest_name(topic))
         reconfigured = hosted.configs != topic.configs
         if reconfigured:
@@ -376,12 +377,14 @@ class Replicas:
             await self._review_all(hosted)
 
     def _newest_name(self, topic: TopicView) -> str:
-        """A topic that was deleted meanwhile must not take the name from a restored one."""
+        """Returns the topic's current name. If deleted, it gets its `kept_name`: a restored one may need its
+        own."""
         newest = self._newest(topic)
         return kept_name(topic.name, topic.topic_id) if newest is None else newest.name
 
     def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
-        """The records of a kept topic outlast its grace period, however short their retention is."""
+        """Returns the effective config. Retention is off for a soft-deleted topic, so it can be restored
+        whole."""
         configs = {**hosted.configs, **_NO_RETENTION} if is_kept(hosted.name) else hosted.configs
         return running_config(configs, self._defaults)
 
@@ -424,7 +427,7 @@ class Replicas:
         return [index for index, row in enumerate(topic.rows) if self._node_id in row.replicas]
 
     def changed(self) -> None:
-        """Make cached answers about partitions stale."""
+        """Invalidates cached responses about partitions, by raising `version`."""
         self.version += 1
 
     def _configure(self, hosted: _HostedTopic) -> None:
@@ -468,14 +471,14 @@ class Replicas:
                 # The partition is unreachable now, and the next start removes its files.
                 _log.error("cannot delete %s-%d: %s", name or key[0], key[1], error)
                 gone = False
-        with suppress(RivvenError):  # it is tried again before such a partition is created
+        with suppress(RivvenError):  # Retried before the same partition is created again.
             await self._directory.forget_deleted()
         return gone
 
-    # -- copies in a cluster ---------------------------------------------------------------------------------
+    # -- replicas in a cluster -------------------------------------------------------------------------------
 
     async def _remove_moved(self) -> None:
-        """Delete the copies that were moved to other nodes while this one was down."""
+        """Deletes the replicas that were reassigned to other nodes while this node was down."""
         async with self._lock:
             await self._delete(
                 (topic_id, index)
@@ -497,7 +500,7 @@ class Replicas:
         epochs: LeaderEpochs,
         prepare: Callable[[Files, str], None] | None = None,
     ) -> None:
-        """Give a copy an empty log that begins at `start`. Raises KAFKA_STORAGE_ERROR."""
+        """Replaces a replica's log with an empty one that begins at `start`. Raises KAFKA_STORAGE_ERROR."""
         async with self._lock:
             if partition.deleted:
                 return
@@ -513,6 +516,6 @@ class Replicas:
             self.version += 1
 
     async def delete_damaged(self, partition: Partition) -> None:
-        """Remove the damaged copy that a partition had before. Raises KAFKA_STORAGE_ERROR."""
+        """Deletes the `.damaged` directory that `renew` set aside. Raises KAFKA_STORAGE_ERROR."""
         async with self._lock:
             await self._directory.delete_damaged(partition.log.key)

@@ -25,19 +25,19 @@ class CommitWaiters(deque[tuple[int, Committed]]):
         if not self or self[-1][0] <= last_offset:
             self.append((last_offset, callback))
             return
-        # A duplicate waits for its original, which may lie before offsets already waited for.
+        # A duplicate batch waits for its original's offset, which may be below those already queued.
         index = len(self)
         while index and self[index - 1][0] > last_offset:
             index -= 1
         self.insert(index, (last_offset, callback))
 
     def committed(self, high_watermark: int) -> None:
-        """Release all below the new high watermark."""
+        """Runs the callbacks of all offsets below the new high watermark."""
         while self and self[0][0] < high_watermark:
             self.popleft()[1](None)
 
     def fail(self, error: RivvenError, from_offset: int = 0) -> None:
-        """Appends from this offset on will never be committed (the log went offline, or could not write)."""
+        """Fails the callbacks from `from_offset` on, because the log went offline or a write failed."""
         failed = []
         while self and self[-1][0] >= from_offset:
             failed.append(self.pop())
@@ -65,7 +65,7 @@ class FetchWaiter:
         self._moved: set[object] = set()
 
     def wake(self, partition: object | None = None) -> None:
-        """A partition moved, went offline or was deleted; None: time is up."""
+        """Wakes the fetch: `partition` advanced, went offline or was deleted. None means a timeout."""
         if partition is not None:
             self._moved.add(partition)
         future = self._future

@@ -1,1 +1,1 @@
-"""A node's life in the cluster: joining, heartbeats, the shared metadata log, and its leader's duties."""
+"""Cluster membership: joining, heartbeats, the replicated metadata log, and the controller's duties."""

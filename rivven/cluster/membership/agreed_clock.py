@@ -1,6 +1,6 @@
-"""The time by which the controller decides.
+"""The wall clock that the controller uses for its decisions.
 
-Decisions forget expired tokens and revocations for good, so one clock that jumps must not be believed.
+Decisions delete expired tokens and revocations for good, so one node's clock jump must not be trusted.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ HEARD_SECONDS = 60.0
 
 
 class AgreedClock:
-    """This node's clock, unless it is far from the median of three or more nodes."""
+    """Gives this node's time, or the median time of three or more nodes if this node's is far from it."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._heard: dict[int, tuple[int, float]] = {}
 
     def note(self, node_id: int, now_ms: int) -> None:
-        """Another node has just told its time."""
+        """Records the wall-clock time that another node has just reported."""
         self._heard[node_id] = now_ms, self.monotonic()
 
     def now_ms(self) -> int:

@@ -1,4 +1,4 @@
-"""Runs `cluster.balance: auto`: it begins the moves that `auto_balance` decides on, and logs why."""
+"""Runs `cluster.balance: auto`: starts the reassignments that `auto_balance` plans, and logs why."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.cluster")
 
 REST_PER_WORK = 10
-"""A large cluster is looked at less often, so that planning takes at most a tenth of the time."""
+"""The pause after a round, as a multiple of its planning time, so that planning takes at most a tenth."""
 
 _NEW = BalanceState("waiting", "the controller is new")
 
 
 class Balancer:
-    """Runs on every node that has the setting, and acts on the one that leads."""
+    """The balancer's loop. It runs on every node with `cluster.balance: auto`, but acts on the controller."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Balancer:
                 self.state, busy = _NEW, 0.0
 
     async def _round(self) -> float:
-        """Returns the seconds that planning took."""
+        """Plans and starts one round of reassignments. Returns the seconds that planning took."""
         disks = await self._disks()
         image, turn = self._log.committed.image, self._turns.begin()
         nodes, topics = image.nodes.by_id, {topic.name: topic for topic in image.topics_by_id.values()}
@@ -79,7 +79,7 @@ class Balancer:
         if state != self.state and state.state != "moving":
             _log.info("automatic balancing is %s%s", state.state, state.reason and f": {state.reason}")
         self.state = state
-        # Planning has let other work run, which may have changed what the plan rests on.
+        # Planning yielded to the event loop, so the nodes and partitions may have changed meanwhile.
         if image.nodes.by_id is nodes and self._log.runner.leads and not self._rules.others_moved:
             current = [
                 move
@@ -88,7 +88,7 @@ class Balancer:
                 and topic.name == move.topic
                 and topic.rows[move.partition] == topics[move.topic].rows[move.partition]
             ]
-            with suppress(RivvenError):  # The next round sees what has become of them.
+            with suppress(RivvenError):  # The next round sees whether the moves began.
                 await self._begin(current)
         return busy
 
@@ -101,7 +101,7 @@ class Balancer:
             topic = image.find_topic(name)
             assert topic is not None
             targets.append(((topic.topic_id, index), after))
-            # The line comes first, because a move may begin although its answer is lost.
+            # Log before submitting, because a move may begin although the reply is lost.
             _log.info(
                 "moving %s-%d (%d bytes) from %s to %s: %s",
                 name,
@@ -113,7 +113,7 @@ class Balancer:
             )
             self._metrics.balance_moves.labelled(cause).inc()
         rate = self._config.balance_bytes_per_sec if image.nodes.level >= THROTTLE_LEVEL else None
-        # Not forwarded: once another node leads, this one's plan counts for nothing.
+        # Not forwarded: once another node is the controller, this node's plan is void.
         errors = await self._log.runner.submit(Reassign(tuple(targets), throttle=rate, automatic=True))
         for move, error in zip(moves, errors, strict=True):
             if error is not None:

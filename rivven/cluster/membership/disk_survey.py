@@ -1,4 +1,4 @@
-"""Asks the live nodes how large their replicas are and how much room their disks have, and answers them."""
+"""Collects replica sizes and free disk space from the live nodes, and reports this node's to them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REPORT_SECONDS = 5.0
 
 
 class DiskSurvey:
-    """`usage` gives the used and the usable bytes of this node's disk."""
+    """Makes and answers the call DISK. `usage` returns the used and the usable bytes of this node's disk."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class DiskSurvey:
         return [msgpack.encode(await self._measure())]
 
     async def _measure(self) -> DiskReport:
-        """The disk is measured last, so that a replica which grows meanwhile counts twice rather than not."""
+        """Returns this node's report. Free space is measured last, so concurrent growth is never missed."""
         sizes: dict[UUID, dict[int, int]] = {}
         async for partition in pausing(self._replicas, 256):
             sizes.setdefault(partition.topic_id, {})[partition.index] = partition.log.disk_bytes

@@ -1,4 +1,4 @@
-"""The first call between two nodes: a new one asks for a place, and a member asks if it still has one."""
+"""The handshake between two nodes: a new node asks to join, and a member checks that it is still a member."""
 
 from __future__ import annotations
 
@@ -36,26 +36,26 @@ _HINTS = {
     ErrorCode.INVALID_CONFIG: "give it the same value on all nodes; to change it, first set it as a dynamic"
     " setting of the whole cluster",
 }
-"""The refusals that asking again cannot cure."""
+"""Advice for the operator, by error code, for the refusals that a retry cannot cure."""
 
 _VERDICTS = (Standing.MEMBER, Standing.OUTDATED, Standing.REPLACED, Standing.REMOVED)
-"""A later one counts for more."""
+"""The standings that peers may report for this node, in order of rising severity."""
 
 
 class HandshakeRequest(Struct, frozen=True):
-    """`seen` is the highest counter that the caller knows of the greeted node, by member id."""
+    """The request of GREET. `seen` has the callee's highest counters that the caller knows, by member id."""
 
     levels: tuple[int, int]
     outdated: bool = False
     seen: dict[int, Seen] = {}
     encrypts: bool = False
     replaces: bool = False
-    """A new node asks that an earlier disk of its id be given up."""
+    """True if a new node asks to replace the member with the same node id, whose disk is lost."""
     region: str = ""
 
 
 class Welcome(Struct, frozen=True):
-    """Only a member is told the nodes, and the addresses that they have not registered yet."""
+    """The handshake response. Only a member gets `nodes`, and the not yet registered addresses in `moved`."""
 
     standing: Standing
     nodes: NodeList | None = None
@@ -63,14 +63,14 @@ class Welcome(Struct, frozen=True):
 
 
 def raise_if_final(error: RivvenError, node_id: int) -> None:
-    """Raises StartFailed if the cluster will always refuse this node for that reason."""
+    """Raises StartFailed if `error` is a refusal that no retry can cure."""
     if error.code in _HINTS:
         hint = _HINTS[error.code].format(node=node_id)
         raise StartFailed(f"the cluster refuses this node: {error}", hint, ExitCode.CLUSTER) from None
 
 
 def failure_of(standing: Standing, node_id: int) -> StartFailed:
-    """What the operator is told about a node that has lost its place."""
+    """Returns the error that tells the operator why this node is no longer a member, and what to do."""
     if standing is Standing.OUTDATED:
         reason = f"this data directory of node {node_id} is outdated: a backup, a copy, or incomplete"
         hint = f"unless that node runs elsewhere, run `rivven cluster replace {node_id}` and start again"
@@ -83,7 +83,7 @@ def failure_of(standing: Standing, node_id: int) -> StartFailed:
 
 
 class Handshaker:
-    """Makes and answers greetings. `join` are the addresses in the configuration."""
+    """Makes and answers handshakes. `join` has the addresses from `cluster.join`."""
 
     def __init__(
         self,
@@ -104,12 +104,12 @@ class Handshaker:
         self._approve = approve
         self._request = HandshakeRequest(LEVELS, encrypts=encrypts, replaces=replaces, region=region)
         self.refused: Callable[[Peer, str], object] = lambda _peer, _reason: None
-        """Hears of a new node that lies in another region."""
+        """Called when a joining node is refused because it is in another region."""
         self._moved: dict[int, str] = {}
         self.verdict = Standing.MEMBER
-        """The worst that this member has learnt about itself."""
+        """The most severe `Standing` that this node has learnt of itself from handshakes."""
         self.problems: dict[str, RivvenError] = {}
-        """Why the last greeting failed, by address."""
+        """The error of the last failed handshake, by address."""
 
     def _addresses(self) -> list[str]:
         known = [self._roster.address_of(node) for node in self._roster.newest.nodes if node != self._node_id]
@@ -128,10 +128,10 @@ class Handshaker:
             return None
 
     async def enrol(self, *, may_found: bool = False) -> int:
-        """Ask until a member gives this node a place, and return its member id. Raises StartFailed.
+        """Retries until a member admits this node, and returns the new member id. Raises StartFailed.
 
-        With `may_found` it returns 0 once all the others have answered that they have no cluster either.
-        A node that is silent may have one, however long that lasts.
+        With `may_found` it returns 0 once all other nodes have answered that they have no cluster either. A
+        node that does not answer may have a cluster, so it is waited for without a timeout.
         """
         addresses, said = self._addresses(), set[str]()
         if not addresses and not may_found:
@@ -139,7 +139,7 @@ class Handshaker:
                 "this node is no member, and knows no other node", "name one in cluster.join", ExitCode.CONFIG
             )
         while True:
-            empty = set()  # These are ids, because an outdated name may lead to the node of another name.
+            empty = set()  # Node ids, because a stale host name may resolve to the same node as another name.
             for address in addresses:
                 answer = await self._greet(address, self._request, ENROL_SECONDS)
                 if answer is None:
@@ -167,7 +167,7 @@ class Handshaker:
             await asyncio.sleep(RETRY_SECONDS)
 
     def raise_if_incompatible(self) -> None:
-        """Raises StartFailed if every other node has answered, and none can work with this one."""
+        """Raises StartFailed if the last handshake with every other node failed as `Incompatible`."""
         problems = [self.problems.get(address) for address in self._addresses()]
         if problems and all(isinstance(problem, Incompatible) for problem in problems):
             raise StartFailed(
@@ -177,7 +177,7 @@ class Handshaker:
             )
 
     async def ask_standing(self) -> Standing:
-        """Greet all other nodes. This node counts as a member unless one that it trusts says otherwise."""
+        """Handshakes with all nodes, and returns this node's standing: MEMBER unless a member objects."""
         if self._roster.state.outdated:
             self._judge(Standing.OUTDATED)
         await asyncio.gather(*map(self._compare, self._addresses()))
@@ -185,18 +185,19 @@ class Handshaker:
         return self.verdict
 
     async def remind(self, silent: Iterable[int]) -> None:
-        """Greet members that may see no reason to ask: a backup, or a node that was recovered alone."""
+        """Handshakes with silent or suspect nodes, which may never check their own standing. Examples are a
+        restored backup, and a node that was recovered alone."""
         roster = self._roster
         due, roster.suspects = roster.suspects.union(silent) - {self._node_id}, set()
         await asyncio.gather(*map(self._compare, filter(None, map(self._last_address, due))))
 
     def _last_address(self, node_id: int) -> str | None:
-        """A backup may also be started where a replaced node was."""
+        """Returns a node's address even if it was replaced, because a backup of it may be started there."""
         node = self._roster.newest.nodes.get(node_id)
         return node.address if node and not node.fingerprint else self._roster.address_of(node_id)
 
     async def _compare(self, address: str) -> None:
-        """Tell a node its counter, and hear what it knows of this one."""
+        """Handshakes with one node: sends that node's last known counter, and learns this node's standing."""
         roster = self._roster
         seen = {
             member: seen
@@ -209,7 +210,7 @@ class Handshaker:
         if answer is None:
             return
         peer, welcome = answer
-        # A replaced node may have kept its key, and the key is what deserves the trust.
+        # A replaced node that rejoined may have kept its key, and trust is tied to the key.
         node = roster.newest.nodes.get(peer.node_id)
         renewed = node and 0 < node.member < hello_of(peer).member and node.fingerprint == peer.fingerprint
         if not renewed and (standing := roster.standing(peer)) is not Standing.MEMBER:
@@ -224,7 +225,7 @@ class Handshaker:
             self.verdict = max(self.verdict, standing, key=_VERDICTS.index)
 
     async def answer_as_empty(self, _peer: Peer, _request: memoryview) -> Buffers:
-        """The answer before this node has a metadata log. Its login has told whether it has a cluster."""
+        """Answers a handshake before this node has a metadata log. The login has sent the cluster id."""
         if self._roster.cluster_id:
             raise Unreachable(f"node {self._node_id} is still starting")
         return [msgpack.encode(Welcome(Standing.UNKNOWN))]
@@ -251,7 +252,7 @@ class Handshaker:
             node = roster.newest.nodes.get(peer.node_id)
             if not self._approve or node is None or node.member or node.fingerprint != peer.fingerprint:
                 await self._give_place(submit, enrolment, replaces=greeting.replaces)
-            node = roster.newest.nodes.get(peer.node_id)  # It may have lost its place again meanwhile.
+            node = roster.newest.nodes.get(peer.node_id)  # The node may have been removed again meanwhile.
             admitted = node and node.member and node.fingerprint == peer.fingerprint
             standing = Standing.MEMBER if admitted else Standing.WAITING
         if standing is not Standing.MEMBER:
@@ -261,7 +262,7 @@ class Handshaker:
         return [msgpack.encode(Welcome(standing, roster.newest, moved))]
 
     def _check_region(self, peer: Peer, region: str) -> None:
-        """A node that lies elsewhere must not get the metadata, so this cannot wait for its registration."""
+        """Refuses a node from another region. At its registration it would already have the metadata."""
         members = members_of(self._roster.newest.nodes)
         others = {key: each for key, each in members.items() if key != peer.node_id}
         try:
@@ -274,7 +275,8 @@ class Handshaker:
     async def _give_place(
         self, submit: Callable[[Any], Awaitable[Any]], enrolment: EnrolNode, *, replaces: bool
     ) -> None:
-        """Only a node at the old one's address replaces it, and not where the secret alone is too little."""
+        """Enrols a node. With `replaces`, it displaces the member with its node id, but only from that
+        member's address, and only if the cluster does not require approval of new nodes."""
         node_id = enrolment.node_id
         try:
             await submit(enrolment)

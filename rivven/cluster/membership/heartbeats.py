@@ -1,8 +1,8 @@
-"""Heartbeats go to all voters, so that a new controller already knows who has been silent for how long.
+"""Heartbeats and leases. Heartbeats go to all voters, so a new controller already knows who is silent.
 
-Their answers give this node a lease: for LEASE_SECONDS after a heartbeat that a majority has answered, no
-leader fences it. The lease is counted from the sending, because an answer may wait in the socket during a
-pause. It ends by the monotonic clock, and also by the wall clock, which runs on while a machine is suspended.
+No controller fences a node for LEASE_SECONDS after a heartbeat that a majority has answered. This lease
+counts from the sending, because a response may wait in the socket during a stall. It expires by the monotonic
+clock, and also by the wall clock, which runs on while a machine is suspended.
 """
 
 from __future__ import annotations
@@ -28,11 +28,12 @@ _log = logging.getLogger("rivven.cluster")
 HEARTBEAT_SECONDS = 0.4
 LEASE_SECONDS = 1.0
 DEAF_BEATS = 10
-"""A controller that confirms this many heartbeats, and sends nothing, cannot connect to this node."""
+"""After this many confirmed heartbeats without a Raft message, the controller is taken as unable to connect.
+"""
 
 
 class NodeHeartbeat(Struct, frozen=True):
-    """`applied` is the index that the sender's image has reached, or -1 if no entry gets to it."""
+    """A heartbeat request. `applied` is the sender's applied Raft index, or -1 if Raft cannot reach it."""
 
     epoch: int
     counter: int
@@ -41,7 +42,7 @@ class NodeHeartbeat(Struct, frozen=True):
     secret_ids: tuple[str, ...]
     proof: str = ""
     leaving: bool = False
-    """Asks to be fenced. It is for a node that stops, and cannot submit that command."""
+    """Asks the controller to fence the sender, which is shutting down and could not submit `FenceNode`."""
     disk_full: bool = False
 
 
@@ -60,13 +61,13 @@ class Heard(Struct):
     at: float = 0.0
     clock_offset_ms: int = 0
     renewed: float = 0.0
-    """When the node last showed that it keeps up with the metadata. Only that extends its session."""
+    """When the node last showed that it keeps up with the metadata log. Its session counts from then."""
     target: int = 0
-    """The index that it has to reach for the next renewal."""
+    """The Raft index that the node must have applied for the next renewal of its session."""
 
 
 class _Sent(NamedTuple):
-    """When a heartbeat was sent, by both clocks."""
+    """When a heartbeat was sent, by the monotonic clock and by the wall clock."""
 
     at: float = -math.inf
     now_ms: int = 0
@@ -86,19 +87,19 @@ class Heartbeats:
         self._tasks = tasks
         self.heard: dict[int, Heard] = {}
         self.fencing: dict[int, int] = {}
-        """The node epoch that this leader is ending, by node."""
+        """By node id: the node epoch that this controller is in the process of fencing."""
         self._lease = _Sent()
         self.informed_at = -math.inf
         """See `Membership.informed_at`."""
         self.highest_counter = 0
-        """The highest counter of this member that any voter knows."""
+        """The highest member file counter of this node that any voter has reported."""
         self._answered: dict[int, tuple[_Sent, int]] = {}
-        """When the last heartbeat that each node answered was sent, and that node's term."""
+        """By node id: the send time of the last heartbeat that it answered, and its Raft term."""
         self._confirmed = (_Sent(), 0)
         self._confirmed_before = -math.inf
-        """When the confirmed heartbeat before the newest was sent, if both were confirmed in one term."""
+        """The send time of the second newest confirmed heartbeat, if the newest has the same Raft term."""
         self._unheard = 0
-        """The confirmations since the last of Raft's messages from the leader that gave them."""
+        """The number of heartbeats that the controller has confirmed since its last Raft message."""
         self._deaf_since: float | None = None
         links.serve(Call.HEARTBEAT, self._received)
 
@@ -121,14 +122,14 @@ class Heartbeats:
         heartbeat = NodeHeartbeat(
             epoch, counter, applied, self._clock.now_ms(), self._links.secret_ids, proof, leaving, disk_full
         )
-        # Somebody must remember the counter of a lone voter too.
+        # A sole voter also sends to the learners, so that another node remembers its counter.
         nodes = voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters
         sent = _Sent(self._clock.monotonic(), heartbeat.now_ms)
         return [self._tasks.spawn(self._send_to(to, heartbeat, sent, voters), "heartbeat") for to in nodes]
 
     def _deaf(self) -> bool:
-        """Whether connections to this node fail while its own work. No follower can fetch from it then, so it
-        lets its session run out."""
+        """Whether inbound connections fail while outbound ones work. No follower can fetch from this node
+        then, so it lets its session expire."""
         since = self._deaf_since
         leader = self._log.leader
         if since is not None and (leader == self._node_id or self._log.stepped_at.get(leader, since) > since):
@@ -161,7 +162,7 @@ class Heartbeats:
             before, term = self._confirmed
             self._confirmed_before = before.at if term == answer.term and before < sent else -math.inf
             self._confirmed = sent, answer.term
-        # A voter in a later term may follow another leader, of which the one that confirmed knows nothing.
+        # A voter in a later term may follow a new controller, unknown to the controller that confirmed.
         confirmed, term = self._confirmed
         times = [
             at for voter, (at, its_term) in self._answered.items() if voter in voters and its_term <= term
@@ -169,16 +170,16 @@ class Heartbeats:
         if 2 * len(times) > len(voters):
             majority = sorted(times, reverse=True)[len(voters) // 2]
             self._lease = max(self._lease, min(confirmed, majority))
-            # The controller confirms only a node that has applied what it had at the heartbeat before.
+            # A confirmation means that this node had applied the controller's log as of the heartbeat before.
             self.informed_at = max(self.informed_at, min(self._confirmed_before, majority.at))
 
     async def _received(self, peer: Peer, request: memoryview) -> Buffers:
         heartbeat, hello, seen = decoded(request, NodeHeartbeat), hello_of(peer), self._roster.state.seen
-        if refusal := self._roster.refusal(peer):  # Another process of this member may have overtaken it.
+        if refusal := self._roster.refusal(peer):  # Another process of this member may have a higher counter.
             self._links.recheck()
             raise InvalidRequest(refusal)
         node = self._log.committed.image.nodes.by_id.get(peer.node_id)
-        if node is not None and node.software and node.beside is None:  # A machine has one clock.
+        if node is not None and node.software and node.beside is None:  # Count each machine's clock once.
             self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
             seen[hello.member] = Seen(hello.process, heartbeat.counter, heartbeat.proof)

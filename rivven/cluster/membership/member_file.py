@@ -1,8 +1,8 @@
-"""The file `member`: which member this data directory is, and a counter that shows whether it is current.
+"""The file `member`: this data directory's member id, and a counter that detects an outdated directory.
 
 A running node raises the counter every second, and sends it with its heartbeats once it is durable. The
-voters remember it. A directory with a lower counter than they know is a backup, a snapshot or a copy. It has
-forgotten votes and records that it acknowledged, so it must not take part.
+voters remember it. A directory with a lower counter than they know is a backup, a snapshot or a copy. Such a
+directory has lost votes and records that it acknowledged, so it must not take part in the cluster.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ _MAGIC, _VERSION = b"RVNM", 1
 
 
 class Seen(NamedTuple):
-    """The highest counter of another member, and the process that sent it."""
+    """The highest member file counter received from another member, and the process that sent it."""
 
     process: str
     counter: int
     proof: str = ""
-    """Only that member can make this, so it believes whoever shows it."""
+    """An HMAC of the counter that only that member can compute, so a peer cannot forge a higher counter."""
 
 
 class NodeList(Struct, frozen=True):
@@ -40,21 +40,21 @@ class NodeList(Struct, frozen=True):
 
 
 class MemberState(Struct):
-    """The content of the file."""
+    """The content of the file `member`."""
 
     member: int = 0
     counter: int = 0
     clean: bool = True
-    """False from a crash until the cluster has been told of it."""
+    """False from a crash until the node has reported the unclean shutdown in its registration."""
     outdated: bool = False
-    """Stays set once another node has said so, because that node may be down at the next start."""
+    """True once a peer has found this directory outdated. It is stored: that peer may be down next time."""
     seen: dict[int, Seen] = {}
     nodes: NodeList | None = None
-    """Whom a new member trusts and asks, until its own log says so."""
+    """The nodes that a new member trusts and contacts, until its own metadata log lists them."""
 
 
 class MemberFile:
-    """Reads the file, which blocks. Raises OSError, or StorageFailed if it is damaged."""
+    """The file `member`. The constructor blocks to read it. Raises OSError, or StorageFailed if damaged."""
 
     def __init__(self, directory: LogDirectory) -> None:
         self._directory = directory
@@ -68,7 +68,7 @@ class MemberFile:
 
     @property
     def failure(self) -> str | None:
-        """Why the disk counts as dead. A full one does not."""
+        """The reason why the disk has failed, or None. A full disk is not a failure."""
         return self._directory.failure or self._failure
 
     @property
@@ -77,7 +77,7 @@ class MemberFile:
         return not self._directory.accepting
 
     async def save(self) -> None:
-        """Raises OSError."""
+        """Replaces the file atomically with `state`, on a worker thread. Raises OSError."""
         counter, content = self.state.counter, framed_file.encode(_MAGIC, _VERSION, json.encode(self.state))
         write = partial(framed_file.replace, self._directory.files, self._path, content)
         self.saving = True

@@ -1,9 +1,7 @@
-"""The metadata log that all nodes share: Raft's messages over the links, and commands on their way to its
-leader.
+"""The replicated metadata log: carries Raft messages between nodes, and forwards commands to the controller.
 
-A command is sent again only if it certainly did not happen, or if its request has a timeout and a repeat does
-no harm. Its reply is given once this node's own image has the change, so a client finds what it was told in
-its next request.
+A command is retried only if it certainly had no effect, or if its request has a timeout and a retry is
+harmless. The reply is held until this node's own image has the change, so a client reads its own writes.
 """
 
 from __future__ import annotations
@@ -49,17 +47,17 @@ _log = logging.getLogger("rivven.cluster")
 
 TICK_SECONDS = 0.05
 PATIENCE_SECONDS = 10.0
-"""How long a command without a deadline waits while nothing is committed. That is several elections."""
+"""How long a command without a deadline waits while nothing is committed. It spans several elections."""
 CALM_TICKS, BUSY_TICKS = 20, 60
-"""Ticks without a message before Raft's own timeouts begin to run: usually, and on a busy machine."""
+"""Ticks without a message before Raft's election timeout starts: normally, and on an overloaded machine."""
 BUSY_SECONDS = 30.0
-"""For this long after a stall, the others are taken to be as short of processor time as this node."""
+"""For this long after a stall of this process, other nodes are assumed to be short of CPU time too."""
 SNAPSHOT_SECONDS = 120.0
 COMMANDS_PER_CALL = 200
 WAITING_MAX = 250_000
-"""Above the items of the longest request, so that one request alone is never refused."""
+"""The limit on queued commands. It exceeds the items of the largest request, so one request always fits."""
 REPEATS_MAX = 10
-"""An unexpected error also leaves the outcome unknown, and would come again at every repeat."""
+"""The limit on retries with an unknown outcome, since an unexpected error would recur at every retry."""
 RETIRING_SECONDS = 2.0
 """How long a member is kept from voting after the last attempt to remove or replace it."""
 
@@ -70,11 +68,11 @@ class _Waiting:
     future: asyncio.Future[Any]
     since: float
     timed: bool = False
-    """The timeout of its request ends it."""
+    """True if the command's request has a deadline, which then limits the wait."""
     before: Topic | None = None
     under_way: bool = False
     doubts: int = 0
-    """The earlier attempts that may have made the change."""
+    """The number of earlier attempts whose outcome is unknown."""
 
     def give_up(self) -> None:
         refusal = NotLeading("nothing can be changed now: most voters cannot be reached")
@@ -109,7 +107,7 @@ class MetadataLog:
         self.runner.on_restore.append(self._restored)
         self.member = RaftMember(member, journal, self.runner, self._tasks, self._send, failed)
         self.forwarded: Callable[[Peer, Any, Any], None] = lambda peer, command, reply: None
-        """Is told each command that this node has decided for another."""
+        """Called for each command that this controller has decided on behalf of another node."""
         self.patience = PATIENCE_SECONDS
         self.stalls = Stalls(clock)
         self.stepped_at: dict[int, float] = {}
@@ -132,11 +130,11 @@ class MetadataLog:
 
     @property
     def leader(self) -> int:
-        """The id of the node that leads, or -1."""
+        """The controller's node id, or -1 if there is none."""
         return node_of(self.member.leader) if self.member.leader else -1
 
     async def start(self) -> None:
-        """Begin to vote and to follow. Before this, `member.start` has only read the journal."""
+        """Starts taking part in Raft. Before this call, `member.start` has only read the journal."""
         self._taking_part = True
         self._note_version(())
         self._links.serve(Call.STEP, self._stepped)
@@ -146,7 +144,7 @@ class MetadataLog:
         self._tasks.spawn(self._forward(), "commands for the controller")
 
     def withdraw(self) -> None:
-        """Neither vote nor send anything from now on."""
+        """Stops taking part in Raft: this node no longer votes, sends messages or accepts commands."""
         self._taking_part = False
         self.patience = 0
 
@@ -218,7 +216,8 @@ class MetadataLog:
     # -- commands --------------------------------------------------------------------------------------------
 
     def submit(self, command: Any) -> asyncio.Future[Any]:
-        """Fails with NOT_CONTROLLER if nothing happened, or REQUEST_TIMED_OUT if that is unknown."""
+        """Queues a command for the controller, and returns the future of its reply. The future fails with
+        NOT_CONTROLLER if the command had no effect, or with REQUEST_TIMED_OUT if the outcome is unknown."""
         loop, deadline = asyncio.get_running_loop(), request_deadline()
         waiting = _Waiting(command, loop.create_future(), self._clock.monotonic())
         if not (self._taking_part and self.patience):
@@ -239,7 +238,7 @@ class MetadataLog:
         return waiting.future
 
     async def _forward(self) -> None:
-        """One batch is under way at a time, which keeps the commands in order."""
+        """Sends queued commands to the controller, one batch at a time, which keeps them in order."""
         queue = self._queue
         while True:
             if not queue:
@@ -258,10 +257,10 @@ class MetadataLog:
                 await asyncio.sleep(TICK_SECONDS)
 
     def _goes_on(self, waiting: _Waiting, reply: Any) -> bool:
-        """Answer a command after an attempt, or return True if it needs another."""
+        """Resolves a command's future after an attempt, or returns True if the command must be retried."""
         waiting.under_way = False
         code = reply.code if isinstance(reply, RivvenError) else None
-        timed = waiting.timed and self.patience >= PATIENCE_SECONDS  # A node that stops waits for nobody.
+        timed = waiting.timed and self.patience >= PATIENCE_SECONDS  # A stopping node ignores deadlines.
         if code is ErrorCode.REQUEST_TIMED_OUT and timed and isinstance(waiting.command, REPEATABLE):
             waiting.doubts += 1
             if waiting.doubts <= REPEATS_MAX:
@@ -284,12 +283,13 @@ class MetadataLog:
         while not (await asyncio.wait([work], timeout=TICK_SECONDS))[0]:
             now = self._clock.monotonic()
             last_led = now if self.leader in (leader, -1) else last_led
-            # A leader that has handed over answers soon. One that hangs must not hold up later commands.
+            # A former controller answers soon after a handover. If it hangs, it must not block later
+            # commands.
             ran_since = self.stalls.ran_since
             if ran_since(began) > self.patience or ran_since(last_led) > 10 * TICK_SECONDS:
                 work.cancel()
                 return [_unknown()] * len(commands)
-        # An unexpected error is logged with its task. It says nothing about the other commands of the batch.
+        # An unexpected error is logged with its task, and leaves the outcome of the whole batch unknown.
         return [_unknown()] * len(commands) if work.exception() else work.result()
 
     async def _ask(self, leader: int, commands: list[Any]) -> Sequence[Any]:
@@ -300,7 +300,7 @@ class MetadataLog:
         else:
             request = msgpack.encode([pack(command) async for command in pausing(commands)])
             try:
-                # `_attempt` ends the call sooner, unless this node stands still meanwhile.
+                # `_attempt` cancels the call before this timeout, unless this process stalls meanwhile.
                 answer = await self._links.call(leader, Call.SUBMIT, [request], SNAPSHOT_SECONDS)
                 index, packed = decoded(answer, tuple[int, list[bytes]])
                 replies = [unpack(reply) async for reply in pausing(packed)]
@@ -312,7 +312,7 @@ class MetadataLog:
         return replies
 
     async def _decide(self, commands: Sequence[Any]) -> list[Any]:
-        """The reply or the error of each command. An error in the place of a command is its own reply."""
+        """Returns each command's reply or error. An item that is already an error is returned as it is."""
         futures: list[asyncio.Future[Any]] = []
         async for command in pausing(commands):
             refusal = command if isinstance(command, RivvenError) else self._would_lose_quorum(command)
@@ -324,13 +324,14 @@ class MetadataLog:
         return await asyncio.gather(*futures, return_exceptions=True)
 
     def retiring(self) -> set[int]:
-        """The members that somebody waits to remove or replace. The supervisor takes their votes."""
+        """Returns the members with a pending removal or replacement. The supervisor ends their votes."""
         now = self._clock.monotonic()
         self._retiring = {member: end for member, end in self._retiring.items() if now < end}
         return set(self._retiring)
 
     def _would_lose_quorum(self, command: Any) -> RivvenError | None:
-        """A removed or replaced member is cut off at once, so the command waits until it has no vote."""
+        """Returns an error for a removal or replacement that is invalid, or whose member is still a voter.
+        Such a member is disconnected at once, so the command is retried until the member has been demoted."""
         if not isinstance(command, RemoveNode | ReplaceNode) or not self.runner.leads:
             return None
         status, nodes = self.member.status(), self.committed.image.nodes
@@ -338,7 +339,7 @@ class MetadataLog:
             return None
         if node.member not in self.retiring():
             try:
-                self.committed.decide(command, 0, 0)  # A command that is refused must cost nobody a vote.
+                self.committed.decide(command, 0, 0)  # Dry run: a refused command must not demote a voter.
             except RivvenError as error:
                 return error
             if refusal := nodes.needed_voter(node.node_id, set(map(node_of, status.voters))):
@@ -353,7 +354,7 @@ class MetadataLog:
                 commands.append(unpack(packed))
             except RivvenError as error:
                 commands.append(error)
-        # A sender that hangs up must not keep its commands out of the audit trail.
+        # Shielded, so that a sender that disconnects cannot keep its commands out of the audit trail.
         return await asyncio.shield(self._tasks.spawn(self._decide_for(peer, commands), "forwarded commands"))
 
     async def _decide_for(self, peer: Peer, commands: list[Any]) -> Buffers:

@@ -1,4 +1,4 @@
-"""Finds the nodes that do not have a change of the metadata, and so still accept what it has revoked."""
+"""Finds the nodes that a metadata change has not reached, and that still accept the access it revoked."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
 from rivven.errors import ErrorCode, RivvenError
 
 CONFIRM_SECONDS = 3.0
-"""How long a live node has to confirm. One that is down is not waited for."""
+"""How long a live node has to confirm a metadata change. Nodes that are down are not waited for."""
 
 
 class ChangePropagation:
-    """Asks the other nodes, and answers them. `quorum` asks the controller."""
+    """Makes and answers the call CONFIRM. `quorum` fetches the Raft quorum's state from the controller."""
 
     def __init__(
         self, node_id: int, log: MetadataLog, links: Links, quorum: Callable[[], Awaitable[Quorum]]
@@ -38,7 +38,7 @@ class ChangePropagation:
         with suppress(TimeoutError):
             async with asyncio.timeout(CONFIRM_SECONDS):
                 await asyncio.gather(*(self._ask(node, index, missing) for node in tuple(missing)))
-        if missing:  # A node that this one cannot reach may still follow the leader.
+        if missing:  # A node that this one cannot reach may still follow the controller.
             missing -= await self._following(index)
         return sorted(down | missing)
 
@@ -48,13 +48,13 @@ class ChangePropagation:
         except RivvenError as error:
             if error.code is not ErrorCode.UNSUPPORTED_VERSION:
                 return
-            # An earlier version does not know the call, and the leader can only be polled.
+            # An older version lacks the call, so poll the controller for that node's progress.
             while node not in await self._following(index):  # noqa: ASYNC110
                 await asyncio.sleep(TICK_SECONDS)
         missing.discard(node)
 
     async def _following(self, index: int) -> set[int]:
-        """The nodes that have stored the entry, and that the leader still hears."""
+        """Returns the nodes that have stored the Raft entry `index`, and still send heartbeats."""
         try:
             members = (await self._quorum()).members
         except RivvenError:

@@ -1,7 +1,8 @@
 """Decides which peers are members, from the newest list of nodes that this node has.
 
-That list is normally the image's. A node that was away may not know the present leader, and would refuse the
-very entries that name it, so it also takes a newer list from a member that it does know.
+That list normally comes from the metadata image. A node that was down may not know the current controller,
+and would refuse the Raft entries that introduce it. So the roster also accepts a newer list from a known
+member.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from rivven.cluster.membership.member_file import MemberState, NodeList, Seen
 
 
 class Hello(Struct, frozen=True):
-    """What a node says at each login. `counter` is that of its member file when `process` started."""
+    """A node's identity, sent at each peer login. `counter` is its member file's when `process` started."""
 
     member: int = 0
     address: str = ""
@@ -26,7 +27,7 @@ class Hello(Struct, frozen=True):
 
 
 class Standing(Enum):
-    """What a peer is to the cluster. The values are sent, so they never change."""
+    """A peer's membership status. The values are on the wire, so they never change."""
 
     MEMBER = "a member"
     UNKNOWN = "not known here"
@@ -49,30 +50,31 @@ class NodeRoster:
     def __init__(self, address: str, process: str) -> None:
         self.cluster_id = ""
         self.proof_key = b""
-        """Is the same in every backup of the data directory, and is never sent."""
+        """The HMAC key of `proof`. It is the same in every backup of the data directory, and is never sent.
+        """
         self.suspects: set[int] = set()
-        """The nodes that were refused as outdated, and have yet to be told."""
+        """The nodes that were refused as outdated, and have not yet been told so in a handshake."""
         self.state = MemberState()
         self.committed: Callable[[], NodeList] = NodeList
         self._hello = Hello(0, address, process)
         self._told = NodeList()
         self._addresses: dict[int, tuple[int, str]] = {}
-        """Where members said they are, with the node epoch known then. A new registration replaces it."""
+        """By member id: the node epoch and address at its last login. A newer registration overrides it."""
 
     def use(self, state: MemberState) -> None:
-        """Be this member from now on."""
+        """Adopts the member identity in `state` for all later logins."""
         self.state = state
         self._hello = Hello(state.member, self._hello.address, self._hello.process, state.counter)
 
     def proof(self, counter: int, process: str | None = None) -> str:
-        """Shows that a process of this member, by default the present one, has reached a counter."""
+        """Returns an HMAC proving that a process of this member, by default this one, reached `counter`."""
         said = msgpack.encode(
             (self.state.member, self._hello.process if process is None else process, counter)
         )
         return hmac.digest(self.proof_key, said, "sha256")[:16].hex()
 
     def is_behind(self, seen: Seen) -> bool:
-        """Whether this member has provably been further than its directory."""
+        """Whether `seen` proves that this member once had a higher counter, so this directory is outdated."""
         own = self.state.counter if seen.process == self._hello.process else self._hello.counter
         proof = self.proof(seen.counter, seen.process)
         return seen.counter > own and hmac.compare_digest(seen.proof.encode(), proof.encode())
@@ -101,7 +103,7 @@ class NodeRoster:
         return None if standing is Standing.MEMBER else f"node {peer.node_id} is {standing.value}"
 
     def standing(self, peer: Peer, *, outdated: bool = False) -> Standing:
-        """`outdated` says that the peer admits to it."""
+        """Returns a peer's membership status. `outdated` is True if the peer reports itself as outdated."""
         hello, known = hello_of(peer), self.newest
         if not hello.member or hello.member >> 32 > known.counter:
             return Standing.UNKNOWN
@@ -119,5 +121,5 @@ class NodeRoster:
 
 
 def _age(nodes: NodeList) -> tuple[int, int]:
-    """The counter comes first, because a recovery raises it while the index may fall."""
+    """The sort key of node lists. The counter comes first: a recovery raises it, while the index may fall."""
     return nodes.counter, nodes.index

@@ -1,4 +1,4 @@
-"""This node as a member: it registers, stays alive, notices when it has lost its place, and leaves."""
+"""This node's membership lifecycle: registration, heartbeats, detecting its own removal, and shutdown."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ COUNTER_SECONDS = 1.0
 CUT_OFF_SECONDS = 2.0
 ISOLATED_SECONDS = 10.0
 HUNG_BEATS = 25
-"""A node falls silent when one write outlasts this many heartbeats, so that others take over."""
+"""A node stops its heartbeats when one disk write outlasts this many, so that its partitions fail over."""
 LEAVE_SECONDS = 3.0
-"""How long a node that stops waits for the controller. The last nodes of a cluster have none."""
+"""How long a stopping node waits for the controller. The last nodes of a cluster to stop have none."""
 
 
 class NodeMembership:
@@ -125,29 +125,29 @@ class NodeMembership:
 
     def _committed(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, NodeEvent) for event in events):
-            # Later, so that a node which asked for its own removal still gets the answer.
+            # Delayed, so that a node that requested its own removal still gets the reply.
             asyncio.get_running_loop().call_later(4 * TICK_SECONDS, self._links.recheck)
             before, self._alive = self._alive, self._log.committed.image.nodes.alive
             for node in sorted(before ^ self._alive) if self.epoch else ():
                 _log.info("node %d is %s", node, "up" if node in self._alive else "down")
 
-    # -- coming and going ------------------------------------------------------------------------------------
+    # -- joining and leaving ---------------------------------------------------------------------------------
 
     async def catch_up(self) -> None:
-        """Wait until the image has all that was committed before this call, by a command that changes
-        nothing. An older image must not decide which partitions are deleted. Raises StartFailed."""
+        """Waits until the image has every change committed before this call, by submitting a no-op command. A
+        stale image must not decide which partitions are deleted. Raises StartFailed."""
         await self._insist(InitialiseCluster(self._roster.cluster_id))
-        # When all nodes start together, those that know this one best may not have answered before.
+        # When all nodes start together, the peers that know this node's counter may not have answered yet.
         if self._greeter.problems and (standing := await self._greeter.ask_standing()) is not Standing.MEMBER:
             raise self._lose_place(standing)
 
     def balance(self, balancer: Balancer) -> None:
-        """The balancer ends when this node begins to leave."""
+        """Starts the balancer, which is cancelled when this node begins to leave."""
         self.balancer = balancer
         self._registration.spawn(balancer.run(), "balance the cluster")
 
     async def register(self, node: Node) -> None:
-        """Begin to serve, and register again whenever this node was fenced. Raises StartFailed."""
+        """Registers this node, starts heartbeats, and re-registers after any fencing. Raises StartFailed."""
         await self._register(node)
         self._registration.spawn(self._stay_registered(node), "register again")
         self._registration.spawn(self._beat(), "heartbeats")
@@ -185,7 +185,7 @@ class NodeMembership:
                     return
 
     async def leave(self) -> None:
-        """Hand over what this node leads, as far as the others can be reached."""
+        """Controlled shutdown: hands over this node's leaderships, if the other nodes can be reached."""
         await self._registration.cancel_all()
         log, self._leaving = self._log, True
         log.patience = min(log.patience, LEAVE_SECONDS)
@@ -211,7 +211,7 @@ class NodeMembership:
         with suppress(OSError):
             await self._file.save()
 
-    # -- staying ---------------------------------------------------------------------------------------------
+    # -- liveness --------------------------------------------------------------------------------------------
 
     async def _beat(self) -> None:
         began, hung = self._clock.monotonic(), 0
@@ -236,11 +236,11 @@ class NodeMembership:
                 _log.info("this node reaches the voters again")
 
     async def _count(self) -> None:
-        """Count only while the voters listen, or an old snapshot would catch up with them unnoticed."""
+        """Raises the member file counter, only under a lease: an old snapshot must not catch up unseen."""
         while True:
             if self.leased and self._heartbeats.highest_counter <= self._file.state.counter:
                 self._file.state.counter += 1
-                with suppress(OSError):  # A full disk only makes the counter stand still.
+                with suppress(OSError):  # A full disk only pauses the durable counter.
                     await self._file.save()
                 await asyncio.sleep(COUNTER_SECONDS - TICK_SECONDS)
             await asyncio.sleep(TICK_SECONDS)
@@ -256,7 +256,8 @@ class NodeMembership:
         standing, doubts = Standing.MEMBER, 0
         while standing is Standing.MEMBER:
             await asyncio.sleep(HEARTBEAT_SECONDS)
-            # A learner never forgets its leader, so that says nothing while a command waits.
+            # A Raft learner never forgets its leader, so a known controller proves nothing while a command
+            # waits.
             opening = not self.epoch and not self._insisting and self.controller >= 0
             doubts = 0 if self.leased or self._leaving or opening else doubts + 1
             if self._heartbeats.highest_counter > self._file.state.counter:

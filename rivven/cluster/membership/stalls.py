@@ -1,4 +1,4 @@
-"""The times in which this node's own process stood still. Others are not blamed for their silence in them."""
+"""Tracks stalls of this process, so that they do not count towards the timeouts of other nodes."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections import deque
 from rivven.clock import Clock
 
 STALL_SECONDS = 0.25
-"""A longer time between two looks at the clock is a stall. The metadata log looks at each of its ticks."""
+"""A longer gap between two clock readings is a stall. The metadata log reads the clock at each tick."""
 REMEMBERED = 1024
 
 
 class Stalls:
-    """Every question looks at the clock first, because any timer may be the first to run after a stall."""
+    """The recent stalls. Every query reads the clock first, as any timer may run first after a stall."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -20,7 +20,7 @@ class Stalls:
         self._stalls: deque[tuple[float, float]] = deque(maxlen=REMEMBERED)
 
     def lost_since(self, moment: float) -> float:
-        """For how many seconds the process has stood still since a monotonic time."""
+        """Returns the seconds that the process was stalled since the monotonic time `moment`."""
         now, lost = self._clock.monotonic(), 0.0
         if self._looked_at is not None and now - self._looked_at > STALL_SECONDS:
             self._stalls.append((self._looked_at, now))
@@ -32,5 +32,5 @@ class Stalls:
         return lost
 
     def ran_since(self, moment: float) -> float:
-        """For how many seconds the process has run since a monotonic time."""
+        """Returns the seconds since the monotonic time `moment`, without stalls."""
         return self._clock.monotonic() - moment - self.lost_since(moment)

@@ -1,7 +1,7 @@
-"""What the controller does unasked: it fences silent nodes, keeps the voters complete, empties
-drained nodes, gives internal topics three copies, and returns leaderships to the first replicas.
+"""The controller's background duties: fencing silent nodes, choosing voters, emptying drained nodes, raising
+internal topics to three replicas, and electing preferred leaders.
 
-It remembers only times, so a new leader takes over by looking at the image.
+The supervisor keeps only timestamps in memory, so a new controller takes over from the metadata image.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ _log = logging.getLogger("rivven.cluster")
 
 ROUND_SECONDS = 0.1
 STALL_SECONDS = 1.0
-"""After a pause this long, the heartbeats of the others may still be unread."""
+"""After a stall this long, heartbeats of other nodes may still be unread in the sockets."""
 GRACE_SECONDS = 2.0
-"""The least time that a new or stalled leader listens before it ends a session."""
+"""How long a new or stalled controller listens for heartbeats before it expires a session."""
 DEAD_SECONDS = LEASE_SECONDS + 0.1
 """The silence after which a node is fenced if nothing listens on its port."""
 VOTER_GONE_SECONDS = 600.0
 PREFERRED_SECONDS = 300.0
-"""How long a node must have been up before it gets its leaderships back."""
+"""How long a node must have been up before it is elected as preferred leader again."""
 MOVES_AT_ONCE = 16
 ELECTIONS_AT_ONCE = 500
 
 
 class Supervisor:
-    """Runs on every node, and acts on the one that leads."""
+    """The controller's background tasks. They run on every node, and act only on the controller."""
 
     def __init__(
         self,
@@ -144,7 +144,7 @@ class Supervisor:
         self._tasks.spawn(self._fence(node), "fence a node")
 
     async def _fence(self, node: Node) -> None:
-        # Not forwarded: once another node leads, this one's view of who is silent counts for nothing.
+        # Not forwarded: once another node is the controller, this node's view of who is silent is void.
         with suppress(RivvenError):
             await self._log.runner.submit(FenceNode(node.node_id, node.epoch))
         self._heartbeats.fencing.pop(node.node_id, None)
@@ -159,7 +159,7 @@ class Supervisor:
         nodes = [replace(node, member=0, alive=False) if node.member in retiring else node for node in nodes]
         gone = {node.member for node in nodes if not node.alive and self._age(node) > VOTER_GONE_SECONDS}
         chosen = choose_voters(nodes, status.voters, status.leader, gone, self._config.voters)
-        # A leader does not vote itself out. It hands over, and its successor does that.
+        # A controller does not demote itself. It hands over, and its successor demotes it.
         for voters in (chosen | {status.leader}, members & status.voters):
             if voters == status.voters and members - voters == status.learners:
                 break
@@ -168,12 +168,12 @@ class Supervisor:
                     _log.info("the voters are nodes %s", sorted(map(node_of, voters)))
                 return
         fit = {node.member for node in nodes if node.member in chosen and not node.draining}
-        # Nothing is decided during a handover, so one that fails must not follow the other at once.
+        # No command is decided during a handover, so a failed handover must not be retried at once.
         if status.leader not in fit and listened and not self._heartbeats.fencing:
             self.hand_over(fit if fit or status.leader in chosen else chosen)
 
     def hand_over(self, candidates: Iterable[int]) -> bool:
-        """Ask the live voter with the longest log among these members to lead. False if there is none."""
+        """Transfers Raft leadership to the live voter in `candidates` with the longest log. False if none."""
         status = self._log.member.status()
         alive = {node.member for node in self._nodes if node.alive and not self._links.refuses(node.node_id)}
         others = alive.intersection(status.voters, candidates) - {status.leader}
@@ -232,7 +232,7 @@ class Supervisor:
                 kept = without(row.replicas, nodes.draining)
                 if room > 0 and kept != row.replicas and not row.moving and row.leader >= 0:
                     target = assigner.off_drained(row.replicas)
-                    if len(target) == len(row.replicas):  # Otherwise there is no node to take the copy.
+                    if len(target) == len(row.replicas):  # Otherwise no node can take the replica.
                         moves[partition], room = target, room - 1
         if moves:
             await self._log.runner.submit(Reassign(tuple(moves.items())))

@@ -1,1 +1,1 @@
-"""Copies of partitions in a cluster: the rules of leaders and followers, and their drivers."""
+"""Partition replication: the state machines of leaders and followers, and the tasks that drive them."""

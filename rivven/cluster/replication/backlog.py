@@ -1,4 +1,4 @@
-"""Gathers work on many partitions into few steps, and repeats a step that fails."""
+"""A work queue that processes partitions in batches, and retries a batch that fails."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 from rivven.errors import RivvenError
 
 ITEMS_PER_STEP = 500
-"""The controller decides on them in one turn of its loop."""
+"""The batch size limit: the controller decides a whole batch in one iteration of its event loop."""
 RETRY_SECONDS = 0.2
 
 T = TypeVar("T")
@@ -19,7 +19,7 @@ _log = logging.getLogger("rivven.replication")
 
 
 class Backlog(Generic[T]):
-    """Items that wait for `work`, each at most once. What comes during one call goes into the next."""
+    """A deduplicating queue that calls `work` with batches. Items added during a call go into the next."""
 
     def __init__(self, work: Callable[[list[T]], Awaitable[None]]) -> None:
         self._work = work
@@ -52,5 +52,5 @@ class Backlog(Generic[T]):
 
 
 def named(items: Sequence[object]) -> str:
-    """A few of many, for a line in the log."""
+    """Returns the first three items and the count of the rest, for a log message."""
     return ", ".join(map(str, items[:3])) + (f" and {len(items) - 3} more" if len(items) > 3 else "")

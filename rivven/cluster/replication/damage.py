@@ -1,4 +1,4 @@
-"""Reports the copies that this node cannot serve, and makes damaged ones anew from their leaders."""
+"""Reports this node's offline replicas to the controller, and rebuilds damaged ones from their leaders."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from rivven.log.epochs import LeaderEpochs
 from rivven.telemetry import Metrics
 
 RETRY_SECONDS = 2.0
-"""The pause before a disk that has refused a directory is asked again."""
+"""The backoff before retrying a replica directory that could not be created or replaced."""
 
 _log = logging.getLogger("rivven.replication")
 
 
 class Damage:
-    """Handles damaged replicas, on the event loop. `review` brings a replica's row and role up to date."""
+    """Handles damaged replicas on the event loop. `review` refreshes a replica's partition state and role."""
 
     def __init__(
         self,
@@ -43,7 +43,8 @@ class Damage:
         self._review = review
         self._metrics = metrics
         self._reported: dict[Replica, int] = {}
-        """By node epoch, because the controller forgets failures when a node registers."""
+        """The node epoch in which each replica was reported: the controller forgets failures at registration.
+        """
         self._reports = Backlog(self._report)
         self._repairs = Backlog(self._repair)
 
@@ -78,7 +79,7 @@ class Damage:
         row, damaged = replica.row, self._replicas.directory.damaged
         if not damaged or row is None or replica.log.key not in damaged:
             return False
-        # An unclean election makes a copy the only synced one with whatever it has.
+        # An ISR of one is no proof: an unclean election makes a replica its only member, whatever it holds.
         return replica.online and self._membership.node_id in row.synced and len(row.synced) > 1
 
     async def _report(self, replicas: list[Replica]) -> None:
@@ -119,7 +120,7 @@ class Damage:
         _log.warning("%s is copied anew; %s.damaged is kept until it is in sync", replica, replica.log.path)
 
     async def _host_again(self) -> None:
-        """Let the other copies go on without those that the disk refuses to create."""
+        """Retries replicas that the disk failed to create, and reports them so that they leave the ISR."""
         replicas, node_id = self._replicas, self._membership.node_id
         while True:
             await asyncio.sleep(RETRY_SECONDS)

@@ -1,6 +1,6 @@
-"""Follows one leader for all partitions that it leads: fetch, append, one commit round, and fetch again.
+"""A follower's fetch loop for all partitions of one leader: fetch, append, one commit round, fetch again.
 
-The next fetch is the acknowledgement. Slow work on one log runs beside this cycle and delays no other.
+The next fetch is the acknowledgement. Truncation and deletion run in separate tasks and delay no other log.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ from rivven.telemetry import Metrics
 CALL_SECONDS = 30.0
 RETRY_SECONDS = 0.1
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.5, 5.0
-"""A partition whose log has refused something is left alone, a little longer each time."""
+"""The backoff of a partition after a failed append or truncation. It grows with each failure, to the maximum.
+"""
 COMPLAIN_AFTER_SECONDS = 10.0
-"""A leader that is gone is replaced sooner, and needs no line here."""
+"""How long fetches fail before a warning is logged. A dead leader is replaced sooner, and causes none."""
 POSITIONS_PER_FETCH = 512
 APPENDS_PER_TURN = 32
 
@@ -50,7 +51,7 @@ class FollowerContext:
 
 
 class _FollowedReplica:
-    """One replica in one leader epoch."""
+    """The fetch state of one follower replica in one leader epoch."""
 
     __slots__ = ("end", "epoch", "got_damage", "newest_shared", "paused", "refusals", "replica", "trimming")
 
@@ -58,14 +59,15 @@ class _FollowedReplica:
         self.replica = replica
         self.epoch = self.newest_shared = replica.leader_epoch
         self.end = 0
-        """Where the log ends unless a write fails."""
+        """The expected log end offset after the last append. A lower actual one means that the write failed.
+        """
         self.refusals = 0
         self.got_damage = self.paused = self.trimming = False
 
     def position(self) -> Position:
         replica, log = self.replica, self.replica.log
         end, epoch = log.log_end_offset, log.leader_epoch
-        if log.loaded is not None:  # an idle log is not opened for this
+        if log.loaded is not None:  # An idle log is not opened just to look up its epoch.
             epoch = log.loaded.epochs.epoch_for(end - 1)
         epoch = min(epoch, self.newest_shared)
         return Position(
@@ -83,7 +85,7 @@ class _FollowedReplica:
 
 
 def _saved_start(replica: Replica) -> int:
-    """The start of the whole log as it would be after a crash."""
+    """Returns the durable log start offset, counting the records in tiered storage."""
     if replica.remote is not None and replica.remote.noted:
         return replica.remote.saved_start
     log = replica.log
@@ -91,7 +93,7 @@ def _saved_start(replica: Replica) -> int:
 
 
 class Fetcher:
-    """Belongs to the event loop, and to one registration of this node. It runs while it has partitions."""
+    """Fetches from one leader in one node epoch. It runs on the event loop while it has partitions."""
 
     def __init__(self, context: FollowerContext, leader: int, node_epoch: int) -> None:
         self._context = context
@@ -99,7 +101,7 @@ class Fetcher:
         self.node_epoch = node_epoch
         self._followed: dict[bytes, _FollowedReplica] = {}
         self._changed: dict[bytes, None] = {}
-        """The leader has not been told of these. Those that are no longer followed are named as dropped."""
+        """Partitions to list in the next fetch: with a new position, or as dropped if no longer followed."""
         self._storing: set[bytes] = set()
         self._stored = asyncio.Event()
         self._parked: Hurry | None = None
@@ -124,7 +126,7 @@ class Fetcher:
             self._appended(followed)
 
     def ask_again(self, replica: Replica) -> None:
-        """The leader repeats its news for a position that is named again."""
+        """Resends the replica's position, so that the leader repeats its offsets for the partition."""
         if not (followed := self._followed[replica.key]).paused:
             self._report(followed)
 
@@ -146,7 +148,7 @@ class Fetcher:
         return self._followed.get(followed.replica.key) is followed
 
     def _report(self, followed: _FollowedReplica) -> None:
-        """Name the position in the next fetch, once the disk has it."""
+        """Queues the replica's position for the next fetch, once the disk has stored the log up to it."""
         if not self._is_current(followed):
             self._context.review(followed.replica)
         elif not follower_state.may_report(followed.replica.log):
@@ -190,7 +192,7 @@ class Fetcher:
 
     async def _fetch(self, session: int, sequence: int) -> memoryview:
         positions, dropped = [], []
-        # A session begins with an empty fetch, so that trying a leader that is down costs little.
+        # A session begins with an empty fetch, so that retrying a leader that is down costs little.
         for key in list(islice(self._changed, POSITIONS_PER_FETCH if sequence else 0)):
             del self._changed[key]
             followed = self._followed.get(key)
@@ -246,7 +248,7 @@ class Fetcher:
                 batches, part.offset, context.clock.now_ms(), part.epochs, internal=internal
             )
             if not replica.log.config.durable and replica.row is not None and replica.row.only_copy_moves:
-                await replica.log.writer.flush()  # The old copy, which is on its disk, will be deleted.
+                await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
         except RivvenError as error:
             replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
             self._pause(followed, error.message)
@@ -314,6 +316,6 @@ class Fetcher:
 
 
 def _give_up(replica: Replica, error: Exception) -> None:
-    """After an unexpected error the state of the log is unknown, so it is treated as damaged."""
+    """Takes the log offline as damaged, because its state is unknown after an unexpected error."""
     replica.busy = False
     replica.log.take_offline(f"copying failed with {type(error).__name__}")

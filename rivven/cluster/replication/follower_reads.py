@@ -1,4 +1,4 @@
-"""Reads a leader's log for one follower and one partition: batches, or the word to cut or to begin anew."""
+"""Builds the fetch response for one follower and partition: batches, or an order to truncate or reset."""
 
 from __future__ import annotations
 
@@ -22,22 +22,23 @@ from rivven.records.stored import with_true_timestamps
 
 READ_BYTES = 1 << 20
 SHARED_BYTES_MAX = 16 << 20
-"""Memory for what followers are about to read."""
+"""The memory limit for batches that are cached for followers."""
 
 
 def _has_wrong_times(log: PartitionLog, result: ReadResult) -> bool:
-    """Whether the batches are from a segment with a times file, which followers do not get."""
+    """Whether the batches' segment has corrected timestamps in a times file, which is not replicated."""
     loaded = log.usable()
     if not result.size or result.first_offset >= loaded.active.base_offset:
         return False
     segment = loaded.segments[loaded.number_of(result.first_offset)]
-    if segment.index is None:  # That file is read together with the index.
+    if segment.index is None:  # The times file is loaded only together with the index.
         return log.context.files.exists(times_path(segment.data.path))
     return segment.wrong_timestamps
 
 
 async def _aborted_without_marker(log: PartitionLog) -> list[Aborted]:
-    """A repair gave up their markers, so on a follower the producer's next commit would show them."""
+    """Returns the aborted transactions whose abort markers were lost in a log repair. On a follower, the
+    producer's next commit would make their records visible."""
     return [
         each
         for part in log.usable().notes.given_up
@@ -52,8 +53,8 @@ def _may_lack_markers(log: PartitionLog, offset: int) -> bool:
 
 
 class SharedReads:
-    """Gives all followers the producer's own buffer, or the one that was read for the first. Only uncommitted
-    batches are shared, which no compaction changes."""
+    """A cache that lets all followers share one buffer: the producer's, or the one read for the first
+    follower. It holds only uncommitted batches, which compaction never changes."""
 
     def __init__(self) -> None:
         self._reads: dict[tuple[Leadership, int], tuple[ReadResult, int]] = {}
@@ -64,7 +65,7 @@ class SharedReads:
         self._bytes = 0
 
     def keep_written(self, replica: Replica, leadership: Leadership) -> None:
-        """Take over those of the replica's large batches that have reached the file."""
+        """Moves the batches of `replica.unwritten` that have been written to the segment into the cache."""
         while replica.unwritten and replica.unwritten[0].next_offset <= replica.log.written_end:
             result = replica.unwritten.pop(0)
             self._keep(leadership, result.first_offset, result, len(leadership.counted) - 1)
@@ -75,7 +76,7 @@ class SharedReads:
             self._bytes += result.size
 
     def read(self, replica: Replica, leadership: Leadership, offset: int, size: int) -> ReadResult | None:
-        """Written batches from `offset` on, None if a thread has to read them. Raises RivvenError."""
+        """Returns written batches from `offset`, or None if a thread must read them. Raises RivvenError."""
         log, fresh = replica.log, offset >= replica.high_watermark
         result: ReadResult | None
         if fresh and (shared := self._reads.pop((leadership, offset), None)):
@@ -92,7 +93,7 @@ class SharedReads:
 
 
 class Feed:
-    """A follower's accepted position, and what it has been told since."""
+    """The leader's fetch state for one follower and partition: the position, and the offsets last sent."""
 
     __slots__ = (
         "_cold",
@@ -122,8 +123,7 @@ class Feed:
         self.position = position
         self.diverged = diverged
         self.hungry = True
-        """True if the follower has no batches for this position yet, and none are being read from the
-        disk."""
+        """True while no batches have been sent for this position, and none are being read from the disk."""
         self.told = position.high_watermark, position.log_start, position.remote_end
         self.rates: Sequence[ByteRate] = ()
         self.allowance = 0
@@ -137,13 +137,13 @@ class Feed:
 
     @property
     def due(self) -> bool:
-        """Whether there is something to send at once."""
+        """Whether the follower needs a response now: batches, or an order to truncate or reset its log."""
         behind = self.position.end < self.replica.log.written_end
         return self.hungry and (behind or self.diverged is not None or self._restarts)
 
     @property
     def stale(self) -> bool:
-        """Whether its high watermark, log start or remote end is behind, which can wait a moment."""
+        """Whether the follower's high watermark, log start or remote end is outdated, which is not urgent."""
         replica, (committed, start, remote_end) = self.replica, self.told
         if committed < replica.high_watermark or start < replica.log_start_offset:
             return True
@@ -164,7 +164,8 @@ class Feed:
         return part
 
     def _boundary(self) -> int | None:
-        """Where a follower that is new, or lacks what only the bucket has, begins. Raises RivvenError."""
+        """Returns the offset at which a follower restarts if it is empty or lacks records that only the
+        bucket has. Returns None if it skips nothing. Raises RivvenError."""
         remote, end = self.replica.remote, self.position.end
         if remote is None or (end and end >= self.replica.local_start_offset):
             return None
@@ -180,12 +181,12 @@ class Feed:
         self._skip = Restart(boundary, epochs, log.tombstones_end, skipped)
 
     def _wanted(self) -> tuple[int, int]:
-        """Where to read, and the state of compaction that the bytes must have."""
+        """Returns the offset to read from, and the `tombstones_end` for which that read is valid."""
         log = self.replica.log
         return log.log_start_offset if self._restarts else self.position.end, log.tombstones_end
 
     async def read_cold(self) -> None:
-        """Read what `take` could not. Raises RivvenError."""
+        """Does the disk read that `take` needs, on a thread, and keeps the result. Raises RivvenError."""
         if (boundary := self._boundary()) is not None:
             await self._prepare_skip(boundary)
             return
@@ -203,7 +204,7 @@ class Feed:
         self._cold = wanted, result if result.size else ReadResult([], 0, end, end)
 
     def take(self, reads: SharedReads, max_bytes: int, now: float) -> tuple[Part, list[Buffer]] | None:
-        """The answer to the position, None if `read_cold` is needed first. Raises RivvenError."""
+        """Returns the response part and its batches, or None if `read_cold` must run. Raises RivvenError."""
         if self.diverged is not None:
             return self.news(), []
         if self._boundary() is not None:
@@ -219,11 +220,11 @@ class Feed:
             return None
         first = result.first_offset if result.size or result.first_offset > wanted[0] else log.written_end
         part, epochs = self.news(), log.usable().epochs
-        begin = min(wanted[0], first)  # the log start may lie inside a batch
+        begin = min(wanted[0], first)  # The log start offset may lie inside a batch.
         if self._restarts and (begin != position.end or misses_tombstones(log, position)):
             part.restart = Restart(begin, epochs.between(0, begin), log.tombstones_end)
             return part, []
-        if begin < position.end:  # its end is inside a batch, which only a repair can cause
+        if begin < position.end:  # Only a log repair leaves a follower's end inside a batch.
             part.diverged = Diverged(position.last_epoch, begin)
             return part, []
         far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
@@ -244,13 +245,14 @@ class Feed:
         return part, buffers
 
     def _end_of_gap(self, end: int) -> ReadResult:
-        """An empty batch, as compaction leaves them. It lets the follower's log end behind a gap."""
+        """Returns an empty batch that ends at `end`, which advances the follower's log over an offset gap."""
         epoch = self.replica.log.epoch_for_offset(end - 1)
         batch = seal_batch(BatchHeader(end - 1, 0, epoch, 2, 0, 0, 0, 0, 0, -1, -1, -1, 0), b"")
         return ReadResult([batch], len(batch), end - 1, end)
 
     def _check(self, buffers: list[Buffer]) -> None:
-        """Plain batches are not checked when they are read, so a follower may be the first to see damage."""
+        """Verifies batches that a follower reported as corrupt, and takes the log offline if they are.
+        Unencrypted batches are not verified on read, so a follower may see the corruption first."""
         log, batches, end = self.replica.log, b"".join(buffers), self.position.end
         try:
             for at, header in iterate_batches(batches):

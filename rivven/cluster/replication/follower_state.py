@@ -1,4 +1,4 @@
-"""The rules of a follower: what it reports, what it cuts, and when it may give up its copy. Pure."""
+"""A follower's decisions, without I/O: which offset to report, where to truncate, and when to rebuild."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from rivven.cluster.replication.messages import Diverged
 
 
 class LogView(Protocol):
-    """What the rules need of a log (`log.store.LogStore`)."""
+    """The part of `log.store.LogStore` that leader and follower decisions read."""
 
     log_start_offset: int
     log_end_offset: int
@@ -23,31 +23,31 @@ class LogView(Protocol):
 
 
 def may_report(log: LogView) -> bool:
-    """The leader counts a position as stored, so a follower names its end only when its disk has it."""
+    """Whether the log is stored up to its end. The leader takes a reported offset as an acknowledgement."""
     return log.acknowledgeable_end == log.log_end_offset
 
 
 def learnt_high_watermark(log: LogView, told: int) -> int:
-    """The follower's high watermark, from that of a leader that has found both logs to agree."""
+    """Returns the follower's high watermark, given that of a leader that found no log divergence."""
     return min(told, log.acknowledgeable_end)
 
 
 def cut_offset(log: LogView, diverged: Diverged) -> int:
-    """Everything from this offset on differs from the leader's log. The next fetch checks what is left."""
+    """Returns the offset to truncate a diverged log to. The next fetch checks the rest for divergence."""
     return min(diverged.end, log.epoch_end_offset(min(diverged.epoch, log.leader_epoch))[1])
 
 
 def may_lose_committed(log: LogView, high_watermark: int, row: PartitionRow) -> bool:
-    """Only an unclean election after the last committed record excuses a leader that lacks it."""
+    """Whether committed records may be truncated: only if an unclean election followed the last of them."""
     return row.unclean_epoch > log.epoch_for_offset(high_watermark - 1)
 
 
 def failure_is_forgotten(row: PartitionRow, node_id: int) -> bool:
-    """Whether a damaged copy must be reported again. It was moved away and back before its node noticed."""
+    """Whether a damaged replica must be reported again, having been reassigned away and back unnoticed."""
     return node_id in row.replicas and node_id not in row.failed
 
 
 def may_renew(row: PartitionRow, node_id: int, *, reported: bool) -> bool:
-    """Whether a damaged copy may become an empty one. Until its failure is committed, a leader may still put
-    it into the synced set for what it had."""
+    """Whether a damaged replica may be replaced by an empty log. Until its failure is committed, a leader may
+    still add it to the ISR on the strength of its earlier position."""
     return reported and node_id not in row.synced and row.leader not in (NO_LEADER, node_id)

@@ -1,4 +1,4 @@
-"""The slow changes of a follower's log: cutting it back, and beginning it anew."""
+"""The slow operations on a follower's log: truncation, and replacement by an empty log."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _log = logging.getLogger("rivven.replication")
 
 
 async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, metrics: Metrics) -> None:
-    """Remove what the leader does not have. Raises RivvenError."""
+    """Truncates the log to the point at which it diverges from the leader's. Raises RivvenError."""
     log, row, committed = replica.log, replica.row, replica.high_watermark
     assert row is not None
     log.usable()
     offset = follower_state.cut_offset(log, diverged)
     if log.log_start_offset <= offset < committed:
-        # An offset of the leader's history may lie inside a batch of this one, which then goes whole.
+        # The leader's offset may lie inside a local batch, which is then truncated whole.
         offset = min(offset, (await replica.read_from(offset, 1)).first_offset)
     if offset < committed:
         lost = f"the leader, node {row.leader}, lacks the committed offsets {offset} to {committed - 1}"
@@ -40,7 +40,7 @@ async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, met
 
 
 async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics: Metrics) -> None:
-    """Begin with an empty log where the leader's begins, or behind the remote part. Raises RivvenError."""
+    """Resets the log to empty, at the leader's log start or after its tiered records. Raises RivvenError."""
     log, prepare = replica.log, None
     if (skipped := order.skipped) is not None:
         from rivven.cluster.tiering.replica_bootstrap import prepared

@@ -1,6 +1,6 @@
-"""Drives the partitions that this node leads: answers their followers, and asks for changes of synced sets.
+"""Drives the partitions that this node leads: answers follower fetches, and requests ISR changes.
 
-Its work grows with the partitions that change. An idle partition is neither looked at nor opened.
+The cost grows only with the number of active partitions. An idle partition is neither scanned nor opened.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import Buffer
 
 TICK_SECONDS = 0.1
-"""A high watermark travels with the next batches, or by itself after this time."""
+"""A new high watermark is sent to followers with the next batches, or alone after this interval."""
 TICKS_PER_CHECK = 5
 PARK_SECONDS = 2.0
 SILENT_SECONDS = 2 * PARK_SECONDS
-"""A follower that has not fetched for this long does not reach this node."""
+"""A follower that has not fetched for this long counts as unable to reach this node."""
 SESSION_SECONDS = 60.0
-"""A session without a fetch is forgotten after this time."""
+"""A fetch session expires after this long without a fetch."""
 ANSWER_BYTES = 4 << 20
-"""An answer ends with the read that reaches this size."""
+"""The soft size limit of a fetch response: the read that reaches it is the last."""
 READS_PER_ANSWER = 128
 PARTS_PER_ANSWER = 1024
 COLD_READS_MAX = 4
-"""Reads from the disk that one session has under way or unsent."""
+"""The limit on disk reads of one fetch session that are in progress or not yet sent."""
 HELD_PER_TICK = 64
-"""A tick serves this many of the throttled followers that have waited longest. A check looks at all."""
+"""Each tick retries this many throttled feeds, longest waiting first. Each lag check retries all."""
 
 _log = logging.getLogger("rivven.replication")
 
@@ -52,13 +52,14 @@ class _Session:
         self.sequence = -1
         self.heard_at = 0.0
         self.answered_at = self.followed_at = self.wanted_at = -math.inf
-        """Monotonic times: of the last answer, after which the follower still fetched all `feeds`, and after
-        which a read needs to know that."""
+        """Monotonic times. `answered_at`: the last response. `followed_at`: the follower is known to have
+        followed all `feeds` after it. `wanted_at`: a waiting read needs `followed_at` to pass it."""
         self.positions: dict[bytes, Position] = {}
-        """Positions for a leader epoch that this node may not know of yet."""
+        """Positions that are not accepted yet, because this node may not know of their leader epoch yet."""
         self.feeds: dict[bytes, Feed] = {}
         self.due: dict[Feed, None] = {}
-        """In order of arrival. A partition that was served comes back at the end, which is fair."""
+        """The feeds that need a response, in arrival order. For fairness, a served feed rejoins at the end.
+        """
         self.stale: dict[Feed, None] = {}
         self.cold: dict[Feed, None] = {}
         self.reading: set[Feed] = set()
@@ -89,9 +90,9 @@ class _Session:
 
 
 class Leader:
-    """Belongs to the event loop. `ask` is called for a replica whose leadership has a new request.
+    """The leader side of replication, on the event loop. `ask` is called for a replica with a new ISR change.
 
-    A record that has waited for `stranded_seconds` for followers that are all silent leads to a handover.
+    Leadership is handed over when a record has waited `stranded_seconds` and no in-sync follower is fetching.
     """
 
     def __init__(
@@ -116,21 +117,20 @@ class Leader:
         self._watched: dict[Replica, None] = {}
         self._failed: list[tuple[_Session, Feed]] = []
         self.full: set[int] = set()
-        """The nodes, this one included, whose disks take no more records."""
+        """The ids of the nodes whose disks are full, which may include this node."""
         self.has_keys: Callable[[Leadership, int], bool] = lambda _leadership, _node: True
         self._reads = SharedReads()
         self._rates = rates
         self._allowances = ByteAccounts()
         self._held: dict[Feed, _Session] = {}
-        """The feeds that wait for a throttle, in order of arrival. Their sessions go on without them."""
+        """The throttled feeds, in arrival order. Their sessions keep serving other partitions."""
         self._now = 0.0
-        """This clock counts ticks, so that followers are not blamed for a time in which this process stood
-        still."""
+        """A clock that counts ticks, so that a stall of this process does not count as follower lag."""
 
     # -- partitions ------------------------------------------------------------------------------------------
 
     def add(self, replica: Replica) -> None:
-        """The replica has begun to lead, or has a new row."""
+        """Registers a replica that has become leader, or whose partition state has changed."""
         self.replicas[replica.key] = replica
         replica.log.written_listener = partial(self._written, replica)
         self._watched[replica] = None
@@ -151,7 +151,7 @@ class Leader:
             self._watched.update(dict.fromkeys(self.replicas.values()))
 
     def reached_by(self, replica: Replica) -> list[int]:
-        """The followers that still fetch this partition. One that knows a newer leader has dropped it."""
+        """Returns the followers that still fetch this partition. One that knows a newer leader does not."""
         return [
             node
             for node in (replica.leadership.followers if replica.leadership else ())
@@ -159,7 +159,7 @@ class Leader:
         ]
 
     def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
-        """Whether all these nodes still followed this leadership after a monotonic time."""
+        """Whether all `nodes` still followed this leader epoch after the monotonic time `since`."""
         return all(
             (session := self._sessions.get(node)) is not None
             and session.followed_at > since
@@ -169,7 +169,7 @@ class Leader:
         )
 
     def ask_followers(self, nodes: Collection[int], since: float) -> asyncio.Future[None]:
-        """Answer the parked fetches of these nodes, so that they fetch again. The future ends at a fetch."""
+        """Answers the parked fetches of `nodes` so they fetch again. The future resolves at a fetch."""
         for node in nodes:
             if (session := self._sessions.get(node)) is not None and session.followed_at <= since:
                 session.wanted_at = max(session.wanted_at, since)
@@ -182,7 +182,7 @@ class Leader:
         return node in self._sessions and self._now - self._sessions[node].heard_at < SILENT_SECONDS
 
     def progressed(self, replica: Replica) -> None:
-        """Move the high watermark, and note who has to be told."""
+        """Advances the high watermark, and marks the followers that must be sent the new offsets."""
         if (leadership := replica.leadership) is None:
             return
         replica.commit(leadership.committed_end(replica.log))
@@ -213,7 +213,7 @@ class Leader:
         ):
             self._ask(replica)
         for session in self._sessions.values() if self._held else ():
-            # Producers wait for a follower from the moment at which it is asked to join.
+            # Lift the throttle: producers wait for a follower as soon as its joining the ISR is requested.
             if (
                 feed := session.feeds.get(replica.key)
             ) in self._held and feed.node in feed.leadership.counted:
@@ -237,7 +237,7 @@ class Leader:
         if session is None or (name, fetch.sequence) != (session.name, session.sequence + 1):
             raise RivvenError("the leader does not know this session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         session.sequence, session.heard_at = fetch.sequence, self._now
-        if fetch.may_wait:  # The follower has named all partitions that it dropped.
+        if fetch.may_wait:  # The follower has listed all partitions that it dropped.
             # This fetch may have waited in the socket, but it was sent after the last answer.
             session.followed_at = session.answered_at
         session.hurried = not fetch.may_wait or session.followed_at <= session.wanted_at
@@ -329,7 +329,7 @@ class Leader:
             self._tasks.spawn(self._read_cold(session, feed), "read for a follower")
 
     def _may_send(self, feed: Feed) -> bool:
-        """False if a throttle holds the follower back. Otherwise the feed has any allowance that it needs."""
+        """Returns False if the follower is throttled now. Otherwise grants the feed its byte allowance."""
         if feed.node in feed.leadership.counted or feed.allowance:
             return True
         feed.rates = self._rates.of(feed.leadership.partition, feed.node, self._now)
@@ -347,7 +347,7 @@ class Leader:
             self._held.pop(feed).offer(feed)
 
     async def _read_cold(self, session: _Session, feed: Feed) -> None:
-        """A follower that is far behind in one partition does not delay the acknowledgements of others."""
+        """Reads from the disk in its own task, so that one lagging partition does not delay the others."""
         try:
             await feed.read_cold()
         except RivvenError as error:
@@ -364,7 +364,7 @@ class Leader:
     # -- time ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Keep the time for all sessions and partitions, so that a fetch needs no timer of its own."""
+        """Runs the timers of all fetch sessions and partitions, so that a fetch needs no timer of its own."""
         while True:
             for _ in range(TICKS_PER_CHECK):
                 await asyncio.sleep(TICK_SECONDS)

@@ -1,4 +1,4 @@
-"""The rules of a leader: whom it waits for, what is committed, and who should join or leave. Pure."""
+"""A leader's decisions, without I/O: the high watermark, follower lag, and who joins or leaves the ISR."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rivven.cluster.replication.follower_state import LogView
 from rivven.cluster.replication.messages import Diverged, Position
 
 AWAIT_EVERY_SECONDS = 5.0
-"""How often producers may be held up for a follower that is about to catch up."""
+"""The minimum interval between two holds of the high watermark for a follower that has nearly caught up."""
 
 
 class FollowerProgress(Struct, gc=False):
@@ -23,7 +23,7 @@ class FollowerProgress(Struct, gc=False):
     end: int = -1
     log_start: int = -1
     target: int = -1
-    """The leader's end at the time `since`. A follower that takes too long to get there is lagging."""
+    """The leader's log end at the time `since`. A follower that takes too long to reach it is lagging."""
     since: float = 0.0
     lagging: bool = False
     moved: bool = False
@@ -33,7 +33,7 @@ class FollowerProgress(Struct, gc=False):
 
 
 def divergence(log: LogView, position: Position) -> Diverged | None:
-    """None if the follower's log is a beginning of this one."""
+    """Returns where the follower's log diverges from the leader's, or None if it is a prefix of it."""
     if position.end == 0:
         return None
     epoch, end = log.epoch_end_offset(min(position.last_epoch, log.leader_epoch))
@@ -41,14 +41,14 @@ def divergence(log: LogView, position: Position) -> Diverged | None:
 
 
 def misses_tombstones(log: LogView, position: Position) -> bool:
-    """Whether the follower may have a value whose tombstone it will never get. One that began with an empty
-    log after the last tombstone was dropped has none, and shows that by having the leader's mark."""
+    """Whether the follower may hold a value whose tombstone compaction has dropped before it was replicated.
+    A follower that started empty after that compaction holds none, and has the leader's `tombstones_end`."""
     own, theirs = log.tombstones_end, position.tombstones_end
     return own != theirs and position.end < max(own, theirs)
 
 
 class Leadership:
-    """One partition in one leader epoch."""
+    """The leader's replication state for one partition in one leader epoch."""
 
     __slots__ = ("asked", "counted", "epoch_start", "floor", "followers", "partition", "row")
 
@@ -57,11 +57,12 @@ class Leadership:
         self.epoch_start = log_end
         self.followers: dict[int, FollowerProgress] = {}
         self.asked: SyncedChange | None = None
-        """It is repeated unchanged until the row is newer, because any copy of it may still take effect."""
+        """The pending ISR change. Any attempt may still commit, so it is resent unchanged until the partition
+        epoch rises."""
         self.update(row, min_insync)
 
     def update(self, row: PartitionRow, min_insync: int) -> None:
-        """Take the newest row of this leader epoch."""
+        """Adopts a newer partition state of the same leader epoch."""
         self.row = row
         self.floor = row.floor(min_insync)
         self.followers = {
@@ -74,16 +75,16 @@ class Leadership:
         self.counted = self.electable()
 
     def electable(self) -> tuple[int, ...]:
-        """The nodes that are in the synced set, or may be by now."""
+        """Returns the ISR, plus the followers whose pending request to join it may have been committed."""
         joining = () if self.asked is None else tuple(node for node, _ in self.asked.joining)
         return self.row.synced + joining
 
     def rivals(self, running: Collection[int]) -> list[int]:
-        """The followers that a clean election could have made the leader. A single copy has none."""
+        """Returns the followers in `running` that a clean election could have made the leader."""
         return [node for node in self.counted if node in self.followers and node in running]
 
     def accepts(self, node: int, node_epoch: int, position: Position) -> bool:
-        """Whether a position is meant for this leadership, and is not from an earlier start of its node."""
+        """Whether a position is for this leader epoch, and not from an earlier node epoch of the follower."""
         known = self.followers.get(node)
         return (
             known is not None
@@ -92,46 +93,47 @@ class Leadership:
         )
 
     def must_restart(self, node: int, log: LogView, position: Position) -> bool:
-        """Whether a follower needs what this log no longer has."""
+        """Whether a follower must reset its log, because it needs records or tombstones that are deleted."""
         if position.end < log.log_start_offset:
             return True
-        # Only committed tombstones are dropped. A counted follower that ends below one has lost its tail
-        # in a crash of which this row does not know yet.
+        # Only committed tombstones are dropped. An ISR member that ends below one has lost its tail in a
+        # crash that the partition state does not reflect yet.
         return misses_tombstones(log, position) and (
             node not in self.counted or position.end < log.tombstones_end
         )
 
     def heard(self, node: int, node_epoch: int, log: LogView, position: Position) -> Diverged | None:
-        """Take an accepted position. A follower that must cut or begin anew has nothing that counts."""
+        """Records a follower's position, and returns its divergence, if any. The end offset of a follower
+        that must truncate or reset its log does not count."""
         diverged = divergence(log, position)
         follower = self.followers[node]
         end = -1 if diverged or self.must_restart(node, log, position) else position.end
         follower.moved = follower.moved or end != follower.end
         follower.node_epoch, follower.end, follower.log_start = node_epoch, end, position.log_start
         follower.awaited = False
-        if position.stuck and end < log.log_end_offset:  # producers need not wait to find that out
+        if position.stuck and end < log.log_end_offset:  # Producers need not wait for the lag timeout.
             follower.lagging = True
         elif end >= follower.target:
             follower.lagging = False
         return diverged
 
     def sent_all(self, node: int, now: float) -> None:
-        """Hold the high watermark until this follower answers or the next `check`. Under steady load, one
-        outside the synced set would otherwise always be one answer behind it, and never join."""
+        """Holds the high watermark until this follower fetches again or the next `check`. Under steady load,
+        a follower outside the ISR would otherwise always be one response behind, and never join."""
         follower = self.followers[node]
         if node not in self.counted and now >= follower.await_from:
             follower.awaited, follower.await_from = True, now + AWAIT_EVERY_SECONDS
 
     def serves(self, reached: Collection[int], *, cut_off: bool) -> bool:
-        """Whether clients should stay. A leader that is `cut_off` from the voters can neither drop a synced
-        follower nor hear of its successor, so it commits nothing unless all of them are `reached`."""
+        """Whether the leader should keep serving clients. When `cut_off` from the voters, it can neither
+        shrink the ISR nor learn of a new leader, so it commits nothing unless the whole ISR is `reached`."""
         return not cut_off or all(node in reached for node in self.counted if node in self.followers)
 
     def may_commit(self) -> bool:
         return len(self.row.synced) >= self.floor
 
     def committed_end(self, log: LogView) -> int:
-        """The high watermark may rise to this offset."""
+        """Returns the offset to which the high watermark may advance."""
         end = log.acknowledgeable_end if self.may_commit() else -1
         for node, follower in self.followers.items():
             if follower.end < end and (node in self.counted or follower.awaited):
@@ -139,7 +141,7 @@ class Leadership:
         return end
 
     def check(self, now: float, written_end: int, lag_seconds: float) -> bool:
-        """Find lagging followers. Returns False if only a write or a position can change the result."""
+        """Marks lagging followers. Returns False if no check is needed until the next write or fetch."""
         again = False
         for follower in self.followers.values():
             follower.awaited = False
@@ -153,7 +155,7 @@ class Leadership:
         return again
 
     def copied_end(self, since: float, nodes: Mapping[int, Node]) -> int | None:
-        """The lowest end of the followers that are catching up, and have come further since that time."""
+        """Returns the lowest log end among live followers outside the ISR that advanced after `since`."""
         ends = [
             follower.end
             for node, follower in self.followers.items()
@@ -162,11 +164,11 @@ class Leadership:
         return min(ends, default=None)
 
     def has_caught_up(self, follower: FollowerProgress, high_watermark: int) -> bool:
-        """An earlier leader may have committed anything below the start of this epoch."""
+        """Whether a follower may join the ISR. Offsets below `epoch_start` may be committed already."""
         return follower.end >= max(high_watermark, self.epoch_start)
 
     def successor(self, nodes: Mapping[int, Node], full: Collection[int]) -> int | None:
-        """Who should take over from a leader with a full disk. None unless enough others can go on."""
+        """Returns the node to take over from a leader with a full disk, or None if too few others can."""
         able = [
             nodes[node]
             for node, follower in self.followers.items()
@@ -176,8 +178,8 @@ class Leadership:
         return next((node.node_id for node in able if not node.draining and len(able) >= self.floor), None)
 
     def rescuer(self, nodes: Mapping[int, Node], silent: Collection[int]) -> int | None:
-        """Who should take over from a leader that the voters hear, but none of its synced followers reaches.
-        If only one is `silent`, nothing says which end of the link is at fault."""
+        """Returns the node to take over from a leader that reaches the voters, but that no in-sync follower
+        reaches. One `silent` follower is not enough: either end of that link may be at fault."""
         others = [node for node in self.row.synced if node in self.followers]
         able = [node for node in others if node in nodes and nodes[node].alive and not nodes[node].draining]
         stranded = all(node in silent for node in others) and len(able) >= max(2, self.floor)
@@ -191,10 +193,10 @@ class Leadership:
         silent: Collection[int] = (),
         has_keys: Callable[[Leadership, int], bool] = lambda _leadership, _node: True,
     ) -> bool:
-        """Decide on a change of the synced set. Returns whether there is a new one in `asked`.
+        """Decides on an ISR change. Returns whether `asked` holds a new request.
 
-        A node with a `full` disk does not join, or it would be elected again while the partition is idle.
-        Nor does one that lacks a remote key, because the controller would refuse it.
+        A node with a `full` disk does not join, or it would be elected again while the partition is idle. A
+        node that lacks a remote key does not join either, because the controller would refuse it.
         """
         if self.asked is not None:
             return False

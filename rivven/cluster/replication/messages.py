@@ -1,7 +1,7 @@
-"""What a follower and a leader say to each other in the call FETCH. Fields are only ever added at the end.
+"""The messages of the call FETCH between a follower and a leader. Fields are only ever added at the end.
 
-A follower has one session with each leader, and one fetch under way in it. Both sides name only partitions
-that have changed. A leader sends batches at most once for each `Position`. An answer is::
+A follower has one session with each leader, and one fetch in flight in it. Both sides list only partitions
+that have changed. A leader sends batches at most once for each `Position`. A response is::
 
     length u32 | a list of `Part` in msgpack | the batches of the parts, in their order
 """
@@ -16,7 +16,7 @@ from rivven.errors import InvalidRequest
 
 
 class Position(Struct, frozen=True, array_like=True, gc=False):
-    """A follower has stored its copy up to `end`, and asks the leader of `leader_epoch` for what follows."""
+    """A follower's fetch offset: it has stored the log up to `end`, and follows `leader_epoch`."""
 
     partition: bytes
     leader_epoch: int
@@ -29,13 +29,13 @@ class Position(Struct, frozen=True, array_like=True, gc=False):
     got_damage: bool = False
     """True if the batches that the leader last sent for this position were damaged."""
     stuck: bool = False
-    """True if the follower could not store them, because its disk is full or its key is missing."""
+    """True if the follower cannot store the leader's batches: its disk is full, or its key is missing."""
     remote_end: int = 0
-    """The remote end that it was last told."""
+    """The end offset of the records in the bucket, as the leader last reported it to the follower."""
 
 
 class Fetch(Struct, frozen=True, array_like=True, tag=0):
-    """Sequence 0 begins a session, which replaces those with lower numbers."""
+    """A follower's incremental fetch request. Sequence 0 opens a session, which replaces older ones."""
 
     node_epoch: int
     session: int
@@ -47,30 +47,30 @@ class Fetch(Struct, frozen=True, array_like=True, tag=0):
 
 
 class Hurry(Struct, frozen=True, array_like=True, tag=1):
-    """A cast: the follower has news, so this fetch should be answered now."""
+    """A one-way message: the follower has new positions, so the leader should answer its parked fetch now."""
 
     session: int
     sequence: int
 
 
 class Diverged(Struct, frozen=True, array_like=True):
-    """The newest epoch of the leader that the follower may have too, and where it ends at the leader."""
+    """Kafka's diverging epoch: the newest epoch that both logs may share, and its end on the leader."""
 
     epoch: int
     end: int
 
 
 class Skipped(Struct, frozen=True, array_like=True):
-    """The records from `start` up to a restart's offset are in the bucket, and are not copied."""
+    """Tells a follower that the records from `start` to `Restart.offset` are tiered, and not replicated."""
 
     start: int
     era: int
     producers: bytes
-    """The content of the producer snapshot at that offset."""
+    """The content of the producer snapshot at `Restart.offset`."""
 
 
 class Restart(Struct, frozen=True, array_like=True):
-    """The follower must drop what it has, and begin with an empty log at `offset`."""
+    """Orders a follower to discard its log, and to begin an empty one at `offset`."""
 
     offset: int
     epochs: list[tuple[int, int]]
@@ -79,7 +79,7 @@ class Restart(Struct, frozen=True, array_like=True):
 
 
 class Part(Struct, array_like=True, gc=False):
-    """The news of one partition, for the position that ended at `offset`."""
+    """One partition's part of a fetch response. `offset` is the `Position.end` that it answers."""
 
     partition: bytes
     leader_epoch: int
@@ -92,7 +92,8 @@ class Part(Struct, array_like=True, gc=False):
     diverged: Diverged | None = None
     restart: Restart | None = None
     remote_end: int = 0
-    """The bucket has all from `log_start` to here, in the topic's `era`. The follower deletes no further."""
+    """The bucket has all records from `log_start` to this offset in `era`. Followers delete none beyond it.
+    """
     era: int = 0
 
 
@@ -114,7 +115,7 @@ def encode_parts(parts: list[Part]) -> bytes:
 
 
 def decode_answer(answer: memoryview) -> Iterator[tuple[Part, memoryview]]:
-    """The parts with their batches. Raises INVALID_REQUEST."""
+    """Yields each part of a fetch response with its batches. Raises INVALID_REQUEST."""
     position = 4 + int.from_bytes(answer[:4])
     try:
         parts = _parts.decode(answer[4:position])

@@ -1,4 +1,4 @@
-"""This node's copy of a partition in a cluster, as the API layer sees it."""
+"""This node's replica of a partition in a cluster, as the API layer sees it."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from rivven.records.batch import BatchHeader
 
 LOG_START_POLL_SECONDS = 0.05
 KEPT_BATCH_BYTES = 64 << 10
-"""Smaller batches are read back for the followers, because one read gets many of them."""
+"""Batches from this size on stay in memory for followers. Smaller ones are read back, many in one read."""
 
 
 class ReplicaManager(Protocol):
-    """What gives a replica its role (`service.Replication`)."""
+    """Assigns replicas their roles, leader or follower. `service.Replication` implements it."""
 
     @property
     def alive(self) -> Collection[int]: ...
 
     def holds_lease(self, replica: Replica) -> bool:
-        """Whether the controller cannot have given up on this leader."""
+        """Whether the leader holds a lease, so that the controller cannot have fenced and replaced it."""
         ...
 
     async def confirm(self, replica: Replica, since: float | None) -> None:
@@ -41,12 +41,12 @@ class ReplicaManager(Protocol):
     def review(self, replica: Partition) -> None: ...
 
     def progressed(self, replica: Replica) -> None:
-        """The log's stored end, its start or its state has changed."""
+        """Called when the replica's stored end offset, log start offset or online state has changed."""
         ...
 
 
 class Replica(Partition):
-    """A partition's replica on this node. It has no role until a keeper gives it one."""
+    """A partition's replica on this node. It has no role until a `ReplicaManager` assigns one."""
 
     __slots__ = (
         "_inherited",
@@ -68,24 +68,23 @@ class Replica(Partition):
         super().__init__(topic_name, topic_id, index, log)
         self.key = topic_id.bytes + index.to_bytes(4)
         self.leads = False
-        """Whether it serves clients as the leader. It keeps its `leadership` while it has let them go."""
+        """Whether the replica serves clients as leader. After `let_go` it is False, but `leadership` stays.
+        """
         self.led_since = 0.0
         self.row = None
         self.epoch_start = 0
         self.leadership: Leadership | None = None
         self.keeper: ReplicaManager | None = None
         self.node_epoch = 0
-        """The registration of this node in which it got its role."""
+        """The node epoch in which the replica got its role."""
         self.busy = False
         """True while the replica changes its log as a follower. It takes no new role until that is done."""
         self.disputed = False
-        """True if the replica is offline because it may hold committed records that the cluster lost.
-
-        It is kept.
-        """
+        """True if the replica is offline because it may hold committed records that the cluster lost. Its
+        files are never replaced automatically."""
         self._store_waiters: CommitWaiters | None = None
         self._inherited: dict[int, ProducerEntry] = {}
-        """The last batches that former leaders took from the producers that have written here since."""
+        """By producer id: the last batches written under earlier leaders, kept to detect duplicates."""
 
     def __str__(self) -> str:
         return f"{self.topic_name}-{self.index}"
@@ -93,7 +92,7 @@ class Replica(Partition):
     def attach(self, log: PartitionLog) -> None:
         super().attach(log)
         self.unwritten: list[ReadResult] = []
-        """Large batches on their way to a plain file. Followers get these buffers, which spares a read."""
+        """Large unencrypted batches that are not written yet. Followers get these buffers, saving a read."""
         self.high_watermark = max(log.log_start_offset, min(log.saved_high_watermark, log.log_end_offset))
 
     @property
@@ -103,14 +102,14 @@ class Replica(Partition):
     # -- roles -----------------------------------------------------------------------------------------------
 
     def lead(self, leadership: Leadership) -> None:
-        """Touches no file, so that thousands of partitions change their leader at once."""
+        """Makes the replica the leader. It does no I/O, so thousands of partitions can fail over at once."""
         self.leadership, self.leads, self.epoch_start = leadership, True, leadership.epoch_start
         self.led_since = asyncio.get_running_loop().time()
         self.log.leading_epoch = leadership.row.leader_epoch
         self._wake_fetches()
 
     def resign(self) -> None:
-        """End the role. What was appended and is not committed may or may not survive."""
+        """Ends the leadership. Records that are appended but not committed may or may not survive."""
         self.leadership = None
         self._inherited.clear()
         self.unwritten.clear()
@@ -118,7 +117,7 @@ class Replica(Partition):
         self.let_go()
 
     def let_go(self) -> None:
-        """Answer all clients as a former leader does. The log stays as it is, and followers may fetch it."""
+        """Stops serving clients, who get NOT_LEADER_OR_FOLLOWER. Followers may still fetch the log."""
         self.leads = False
         for waiters in (self._store_waiters, self._commit_waiters):
             if waiters:
@@ -126,7 +125,7 @@ class Replica(Partition):
         self._wake_fetches()
 
     def take_back(self) -> None:
-        """Serve clients again. Nobody else has written to this log, so the leader epoch goes on."""
+        """Resumes serving clients in the same leader epoch, since no other node has written to this log."""
         self.leads = True
         self._wake_fetches()
 
@@ -163,7 +162,7 @@ class Replica(Partition):
     # -- for clients -----------------------------------------------------------------------------------------
 
     def check_online(self) -> None:
-        if self.deleted:  # it may have moved to another node
+        if self.deleted:  # The replica may have been reassigned to another node.
             raise NotLeaderOrFollower
         self.log.usable()
 
@@ -208,7 +207,7 @@ class Replica(Partition):
         if not self.leads:
             raise NotLeaderOrFollower
         if log.leader_epoch != log.leading_epoch:
-            log.usable()  # opening it may move its end past a range that was given up
+            log.usable()  # Opening the log may move its end past a range lost in a repair.
             log.begin_epoch(log.leading_epoch, log.log_end_offset)
         known = log.usable().producers.get(header.producer_id) if header.producer_id >= 0 else None
         if known and known.batches and known.batches[-1].last_offset < self.epoch_start:
@@ -226,8 +225,9 @@ class Replica(Partition):
         return appended
 
     def _repeated(self, header: BatchHeader) -> Appended | None:
-        """Java has five batches in flight for each connection. It may send new ones here before it repeats
-        those that the former leader left unanswered, and by then the log has forgotten these."""
+        """Returns the original append if the batch duplicates one that an earlier leader wrote. The Java
+        client has five batches in flight per connection, and may send new ones before its retries. The log's
+        producer state has forgotten the originals by then."""
         old, numbers = self._inherited.get(header.producer_id), (header.base_sequence, header.last_sequence)
         for sent in old.batches if old and old.epoch == header.producer_epoch else ():
             if (sent.first_sequence, sent.last_sequence) == numbers and sent.last_offset < self.epoch_start:
@@ -237,7 +237,7 @@ class Replica(Partition):
     def when_committed(self, last_offset: int, callback: Committed) -> None:
         if self.leads:
             super().when_committed(last_offset, callback)
-        else:  # the offset may hold another leader's record by now
+        else:  # The offset may hold another leader's record by now.
             callback(NotLeaderOrFollower())
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:

@@ -1,7 +1,7 @@
-"""Gives each copy on this node the role that its row names, and keeps the synced sets of those it leads.
+"""Assigns each local replica the role in its partition state, and maintains the ISRs that this node leads.
 
-A role changes in memory only, in a task of its own. It never waits for keys or directories, and for the
-disk only if a new leader has batches that are not written yet.
+A role changes in memory only, in a task of its own. The change never waits for keys or directories, and waits
+for the disk only if a new leader has batches that are not written yet.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 
 MENDING_MAX = 8
-"""Logs that are cut or begun anew at one time. Their checkpoints share commit rounds."""
+"""The limit on logs that are truncated or reset concurrently. Their checkpoints share commit rounds."""
 DISK_SECONDS = 0.5
 LEASE_TICK_SECONDS = 0.25
 CUT_OFF_TICKS = 20
-"""A node without a lease for this many ticks is cut off. Ticks do not pass while its process stands still."""
+"""A node without a lease for this many ticks is cut off. Ticks do not pass while its process is stalled."""
 CONFIRM_SECONDS = 10.0
-"""The longest wait of a read for proof that this node leads. It outlasts an election of the controller."""
+"""How long a read waits for proof that this node is still the leader. It outlasts a controller election."""
 CONFIRM_POLL_SECONDS = 0.05
 LINES_SECONDS = 0.5
 """Changes to many partitions within this time are logged as one line."""
@@ -51,7 +51,7 @@ _log = logging.getLogger("rivven.replication")
 
 
 class Replication:
-    """Belongs to the event loop. Nothing leads or follows until the image has this start's registration."""
+    """Runs replication on the event loop. No replica has a role until this process has registered."""
 
     def __init__(
         self,
@@ -130,12 +130,12 @@ class Replication:
 
     def holds_lease(self, replica: Replica) -> bool:
         if (row := replica.row) is not None and row.removing and row.only_copy_moves:
-            return False  # The new copy may take over at any moment, and this one is then deleted.
+            return False  # The reassignment may complete at any moment, and delete this replica.
         return replica.node_epoch == self._membership.epoch and self._membership.leased
 
     async def confirm(self, replica: Replica, since: float | None) -> None:
-        """Either proof will do: the followers give theirs without a quorum, and the controller gives its
-        own while a follower is down."""
+        """Waits for proof that this node led after `since`. The followers' fetches prove it without a
+        metadata quorum, and the controller's heartbeat responses prove it while a follower is down."""
         now, epoch = self._clock.monotonic(), replica.leader_epoch
         since, deadline = now if since is None else since, now + CONFIRM_SECONDS
         while replica.leads and (leadership := replica.leadership) and self._clock.monotonic() < deadline:
@@ -167,10 +167,10 @@ class Replication:
                     if (partition := self._replicas.partition(topic.name, index)) is not None:
                         self._reviews.add(partition)
             elif isinstance(event, RemoteKeyState) and (topic := image.topics_by_id.get(event.topic_id)):
-                for partition in self._replicas.partitions_of(topic.name):  # a follower may have got a key
+                for partition in self._replicas.partitions_of(topic.name):  # A follower may have got a key.
                     self._reviews.add(partition)
         if any(isinstance(event, NodeChanged) for event in events):
-            self._review_everything()  # a follower that has caught up may join only once it is registered
+            self._review_everything()  # A caught-up follower may join the ISR only once it is registered.
 
     def _review_everything(self) -> None:
         for partition in self._replicas:
@@ -201,7 +201,7 @@ class Replication:
                 changed |= self._lead(replica, row)
             elif replica not in self._following:
                 self._follow(replica, leader)
-            else:  # new settings may ask for less before a position is named
+            else:  # Relaxed flush settings may let a waiting position be reported now.
                 self.progressed(replica)
                 if replica.remote is not None and not replica.remote.end:
                     self._following[replica].ask_again(replica)
@@ -225,7 +225,7 @@ class Replication:
         return row if node_id in row.replicas else None
 
     def _end_role(self, replica: Replica, *, goes_on: bool) -> bool:
-        """Returns whether it led. Producers keep waiting if it `goes_on` in the very next epoch."""
+        """Returns whether the replica led. With `goes_on` it leads the next epoch, so producers wait on."""
         if (fetcher := self._following.pop(replica, None)) is not None:
             fetcher.remove(replica)
         led = self._leader.replicas.get(replica.key) is replica
@@ -238,9 +238,9 @@ class Replication:
         return led
 
     def _lead(self, replica: Replica, row: PartitionRow) -> bool:
-        """Returns whether a leadership begins."""
+        """Takes or updates the leader role. Returns whether a leadership began or ended."""
         log, leadership = replica.log, replica.leadership
-        if replica.waits_for_head:  # `Tiering` reads it, and asks for another review.
+        if replica.waits_for_head:  # `Tiering` reads the head, then asks for another review.
             led = replica.leads
             replica.resign()
             self._say(logging.WARNING, "after an unclean election, this node reads the bucket first", replica)
@@ -261,8 +261,8 @@ class Replication:
         return leadership is None
 
     async def _review_when_written(self, replica: Replica) -> None:
-        """Other followers may have these batches. If the write failed under a leader that had accepted their
-        ends, they would count for the new records that get the same offsets."""
+        """Flushes the log before the replica leads. If the write failed later, followers that already have
+        these batches would count as acknowledging the new records that get the same offsets."""
         with suppress(RivvenError):
             await replica.log.writer.flush()
         replica.busy = False
@@ -275,7 +275,7 @@ class Replication:
         self._following[replica] = fetcher
         fetcher.add(replica)
 
-    # -- being cut off ---------------------------------------------------------------------------------------
+    # -- isolation from the voters ---------------------------------------------------------------------------
 
     async def _watch_lease(self) -> None:
         unleased = 0
@@ -302,7 +302,7 @@ class Replication:
             self._say(logging.WARNING, f"this node lets its clients go: {why}", replica)
         self._announce(replica)
 
-    # -- synced sets -----------------------------------------------------------------------------------------
+    # -- ISR changes -----------------------------------------------------------------------------------------
 
     def _has_keys(self, leadership: Leadership, node: int) -> bool:
         image = self._metadata.image

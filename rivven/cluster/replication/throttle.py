@@ -1,7 +1,7 @@
-"""How many bytes a leader may send to a follower that is not in sync. Pure.
+"""Replication throttling, without I/O: how many bytes a leader may send to a follower outside the ISR.
 
-The leader alone applies all rates, so followers never delay an acknowledgement. The leaders that have
-something to send to one follower each take an equal part of its rate.
+Only the leader applies the rates, so followers never delay an acknowledgement. The leaders that have data for
+one follower share its rate equally.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from rivven.cluster.metadata.placement import PartitionId
 from rivven.cluster.metadata.topics import Topic
 
 BURST_SECONDS = 1.0
-"""An unused rate is saved up for this long."""
+"""A token bucket accumulates at most this many seconds of unused rate."""
 RECOUNT_SECONDS = 1.0
-"""Counting the leaders of a follower looks at all rows, so it is not done after every change."""
+"""The minimum interval between counts of each follower's leaders, since a count scans all partitions."""
 FORGET_SECONDS = 10.0
-"""A debt ends if no follower has waited for its rate for this long."""
+"""A token bucket, with any debt, is dropped when no follower has asked it for this long."""
 
 
 class ByteRate(NamedTuple):
-    """All copying under the same key shares the rate."""
+    """A replication rate limit, shared by all transfers with the same `key`."""
 
     key: Hashable
     per_second: float
@@ -40,13 +40,13 @@ class _Account(Struct):
 
 
 class ByteAccounts:
-    """Batches are never split. One that exceeds its allowance is sent, and later ones wait off the debt."""
+    """Token buckets by rate key. Batches are never split: a large one leaves a debt that delays others."""
 
     def __init__(self) -> None:
         self._accounts: dict[Hashable, _Account] = {}
 
     def grant(self, rates: Sequence[ByteRate], most: int, now: float) -> int:
-        """Take up to `most` bytes from every rate. Returns 0 if one of them has nothing left."""
+        """Takes up to `most` bytes from every rate's bucket. Returns the bytes granted, 0 if one is empty."""
         for key, per_second in rates:
             account = self._accounts.setdefault(key, _Account(0, now))
             earned = per_second * (now - account.at)
@@ -59,7 +59,7 @@ class ByteAccounts:
         return most
 
     def charge(self, rates: Sequence[ByteRate], size: int) -> None:
-        """Note what was sent beyond a grant. A negative size returns the unused part."""
+        """Charges the bytes that were sent beyond a grant. A negative `size` refunds the unused part."""
         for key, _ in rates:
             if account := self._accounts.get(key):
                 account.balance -= size
@@ -69,7 +69,7 @@ class ByteAccounts:
 
 
 class CopyRates:
-    """Finds the rates in the metadata: those of Kafka's settings, and the one in a move's row."""
+    """Looks up throttle rates in the metadata: Kafka's throttle configs, and the rate of a reassignment."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
@@ -77,7 +77,7 @@ class CopyRates:
         self._counted = -1, -RECOUNT_SECONDS
 
     def of(self, partition: PartitionId, follower: int, now: float) -> list[ByteRate]:
-        """The rates for a follower that is not in sync. Without any, it is not throttled."""
+        """Returns the rates that limit a follower outside the ISR. An empty list means no throttle."""
         image, index = self._image(), partition[1]
         if (topic := image.topics_by_id.get(partition[0])) is None:
             return []

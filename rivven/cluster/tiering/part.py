@@ -1,7 +1,8 @@
-"""What one replica knows of its partition's remote part, and how that bounds the deletion of its segments.
+"""A replica's view of its partition's records in the bucket, which limits the deletion of local segments.
 
-The rule is: a log with two tiers never starts locally above the remote end. The leader has that end from the
-head in the bucket, and followers have it from the leader. Whoever does not know it deletes nothing.
+Invariant: a tiered log's local start offset never exceeds the remote end offset. The leader reads that offset
+from the head (the partition's manifest in the bucket), and sends it to followers. A replica that does not
+know it deletes nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ POLL_SECONDS = 0.05
 
 
 class TieredPartition(Protocol):
-    """What is needed here of `cluster.partition.Partition`."""
+    """The part of `cluster.partition.Partition` that `RemotePart` uses."""
 
     log: PartitionLog
     leads: bool
@@ -36,7 +37,8 @@ class TieredPartition(Protocol):
 
 
 class RemotePart:
-    """`Partition.remote`. It belongs to the event loop, and to one era of its topic."""
+    """A replica's tiered storage state, on the event loop. It lasts one era: until the topic's remote data is
+    deleted."""
 
     __slots__ = (
         "_lock",
@@ -57,53 +59,53 @@ class RemotePart:
         self.era = era
         self.has_bucket = has_bucket
         self.log: RemoteLog | None = None
-        """Set while this node leads, has read the head, and has found that its own log continues it."""
+        """The remote log, set while this node leads, has read the head, and its local log continues it."""
         self.writer: RemoteLog | None = None
-        """The same before the head is read. DeleteRecords is the way out for a head that has vanished."""
+        """The remote log, set even before the head is read, so that DeleteRecords can clear a lost head."""
         self.checked_epoch = -1
         """The last leader epoch in which `log` was set."""
         self.retention_due = False
-        """Set by each pass of retention, for the leader's work on the head."""
+        """Set by each retention pass, so that the leader applies retention to the remote log too."""
         self._told_end = 0
         self.reload()
 
     def reload(self) -> None:
-        """Read the start of the whole log from the partition's directory."""
+        """Loads the log start offset, counting tiered records, from the partition's directory."""
         log = self._partition.log
         self._saved = remote_start.load(log.context.files, log.path, self.era)
         log.remote_end = lambda: self.end
 
     @property
     def two_tiers(self) -> bool:
-        """False if the bucket holds only a backup of what the local log has."""
+        """Whether the partition is tiered. False if the bucket holds only a backup of the local log."""
         return self._saved is not None or self._partition.log.config.remote_storage_enable
 
     @property
     def noted(self) -> bool:
-        """Whether this disk has the file that says where the whole log starts."""
+        """Whether the partition's directory has the file with the log start offset across both tiers."""
         return self._saved is not None
 
     @property
     def saved_start(self) -> int:
-        """The start of the whole log as this disk has it. The head may have a later one."""
+        """The log start offset across both tiers, as saved on this disk. The bucket may have a later one."""
         return self._partition.log.log_start_offset if self._saved is None else self._saved
 
     @property
     def start(self) -> int:
-        """The start of the whole log. The disk serves from its own start until it has followed the head."""
+        """The log start offset across both tiers. Local records stay readable until `follow_start` runs."""
         if self.log is None:
             return self.saved_start
         return max(self.saved_start, min(self.log.start, self._partition.log.log_start_offset))
 
     @property
     def end(self) -> int:
-        """Everything from the start to this offset is in the bucket. It is 0 while that is unknown."""
+        """The remote end offset: the bucket has all records from the log start to it. 0 while unknown."""
         return self.log.end if self.log is not None and self.log.taken else self._told_end
 
     @property
     def trusted_end(self) -> int:
-        """The end up to which segments may be deleted. It stops at a lost piece, and is 0 while the head is
-        missing or not this log's, because a segment may then be the last copy of its records."""
+        """The offset up to which local segments may be deleted. It stops at a lost piece in the bucket. It is
+        0 while the head is missing or belongs to another log, because a segment may then be the last copy."""
         if self.writer is not None and self.writer.store.faults.open:
             lost = self.writer.first_lost(self._partition.log.log_start_offset)
             return self.end if lost is None else min(lost, self.end)
@@ -111,7 +113,7 @@ class RemotePart:
 
     @property
     def waiting_bytes(self) -> int:
-        """About how much of the local log is not in the bucket."""
+        """The approximate size of the local records that are not uploaded yet."""
         log = self._partition.log
         if log.loaded is None or not log.online or log.truncating or log.deleted:
             return log.size_bytes if self.end < log.log_end_offset else 0
@@ -121,21 +123,21 @@ class RemotePart:
         self._told_end = end
 
     def lacks(self, start: int) -> bool:
-        """Whether the bucket has records from the leader's start on, of which this follower knows nothing.
+        """Whether the leader's log `start` lies in tiered records that this follower does not know of.
 
-        Its disk began later when tiering was turned on. As a leader it would delete those records.
+        Its local log began later when tiering was turned on. As a leader it would delete those records.
         """
         log = self._partition.log
         unnoted = self._saved is None and log.config.remote_storage_enable
         return unnoted and start < log.log_start_offset <= self._told_end
 
     def let_go(self) -> None:
-        """The leadership has ended."""
+        """Drops the remote log when the leadership ends, and remembers the trusted end offset."""
         self._told_end = self.trusted_end
         self.log = self.writer = None
 
     def readable(self) -> RemoteLog:
-        """Raises NOT_LEADER_OR_FOLLOWER, or KAFKA_STORAGE_ERROR while the head is not read."""
+        """Returns the remote log. Raises NOT_LEADER_OR_FOLLOWER, or KAFKA_STORAGE_ERROR until it loads."""
         if not self._partition.leads:
             raise NotLeaderOrFollower
         if self.log is None:
@@ -144,21 +146,22 @@ class RemotePart:
         return self.log
 
     def ready(self, offset: int) -> bool:
-        """Whether a read below the local start has its records or its error. If not, a download begins."""
+        """Whether a remote read at `offset` has its records or its error. If not, starts the download."""
         return self.log is None or self.log.reader.ready(offset, self._partition.downloaded)
 
     def must_check(self, unclean_epoch: int) -> bool:
-        """Whether a new leader may lack what the bucket has, so that it must read the head before it serves.
+        """Whether an uncleanly elected leader may lack uploaded records, and must read the head before
+        serving.
 
-        A batch of that election's epoch or a later one was written by a leader that has done so.
+        A batch of that election's epoch or a later one was written by a leader that has read it.
         """
         log = self._partition.log
         unchecked = unclean_epoch > max(self.checked_epoch, log.leader_epoch)
         return unchecked and (self.two_tiers or not log.config.compacted)
 
     def boundary(self) -> int | None:
-        """The last segment boundary at or below the remote end, where a new replica begins. None if that
-        would skip nothing. Raises KAFKA_STORAGE_ERROR."""
+        """Returns the last segment boundary at or below the remote end offset, where a new replica begins.
+        Returns None if that would skip nothing. Raises KAFKA_STORAGE_ERROR."""
         log = self._partition.log
         if not self.two_tiers:
             return None
@@ -167,7 +170,7 @@ class RemotePart:
         return base if base >= log.log_start_offset and base > self.start else None
 
     async def delete_records(self, offset: int) -> None:
-        """The leader's DeleteRecords. The head comes first, because the next leader goes by it."""
+        """Runs DeleteRecords on the leader. The bucket is updated first, as the next leader relies on it."""
         if self.two_tiers:
             try:
                 async with asyncio.timeout(HEAD_SECONDS):
@@ -177,7 +180,7 @@ class RemotePart:
         await self.follow_start(offset)
 
     async def _writable(self) -> RemoteLog:
-        """A node that has just started, or begun to lead, needs a moment."""
+        """Waits until the remote log is writable, which takes a moment after a start or an election."""
         while self.writer is None or not self.writer.store.writable:
             if not self.has_bucket or not self._partition.leads:
                 return self.readable()
@@ -185,7 +188,7 @@ class RemotePart:
         return self.writer
 
     async def follow_start(self, offset: int) -> None:
-        """Let the whole log start at `offset` on this disk, as the head or the leader says."""
+        """Moves this replica's log start offset to `offset`, which comes from the bucket or the leader."""
         async with self._lock:
             log = self._partition.log
             if self.lacks(offset):
@@ -197,7 +200,7 @@ class RemotePart:
                 await self._save(None if all_local else offset)
 
     async def delete_expired(self, now_ms: int) -> None:
-        """Apply the local retention. The leader applies the retention of the whole log to the head."""
+        """Applies local retention, and sets `retention_due` for the leader's retention in the bucket."""
         self.retention_due = True
         async with self._lock:
             log = self._partition.log
@@ -213,7 +216,7 @@ class RemotePart:
     async def _save(self, offset: int | None) -> None:
         log, start = self._partition.log, None if offset is None else RemoteStart(offset, self.era)
         if self._partition.remote is not self:
-            return  # The file belongs to the next era.
+            return  # The topic's remote data was deleted, and a new `RemotePart` owns the file.
         await log.save_file(partial(remote_start.save, start=start), "save the start of the remote part")
         if log is self._partition.log:
             self._saved = offset

@@ -1,4 +1,4 @@
-"""Lets a replica begin behind the remote part: what its leader sends for that, and what it stores."""
+"""Starts a new replica after the tiered records: makes and saves the producer snapshot that it needs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def producers_at(log: PartitionLog, boundary: int) -> bytes:
 
 
 def prepared(start: RemoteStart, boundary: int, producers: bytes | None) -> Callable[[Files, str], None]:
-    """What `Replicas.renew` must write for a log that begins at `boundary`."""
+    """Returns the `prepare` callback of `Replicas.renew`, which saves the producer snapshot and log start."""
 
     def prepare(files: Files, directory: str) -> None:
         if producers is not None:
