@@ -45,11 +45,18 @@ CLUSTER = "cluster machine peers native/"
 TRANSACTIONS = "transactions shards log"
 CONNECTIONS = "server tls identity security"
 
+FEATURES_IN = {
+    **dict.fromkeys(("api", "app", "http"), "features"),
+    **dict.fromkeys(("cluster", "keys"), "features/tiered_storage"),
+    **dict.fromkeys(("identity", "rights"), "features/tenants"),
+}
+"""A job about one of these layers is also about the features that have code at that layer."""
+
 # The file under tests/, the source that it is about, the seeds of one job, and the seeds of all its rounds.
 # Where a test takes seeds in batches, a job has whole batches.
 SERIES = [
     ("simulation/balance/test_balance_simulation.py", CLUSTER, 300, 3_000),
-    ("simulation/bridges/test_mirror_simulation.py", f"bridges {CLUSTER} log", 30, 300),
+    ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log", 30, 300),
     ("simulation/compaction/test_compaction_crashes.py", LOG, 1_000, 10_000),
     ("simulation/groups/test_consumer_simulation.py", GROUPS, 180, 1_200),
     ("simulation/groups/test_groups_simulation.py", GROUPS, 1_000, 10_000),
@@ -71,7 +78,7 @@ SERIES = [
     ("simulation/replication/test_paused_coordinators.py", f"{CLUSTER} groups shards", 100, 1_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
-    ("simulation/tiering/test_operator_simulation.py", f"backup {CLUSTER} remote", 40, 1_000),
+    ("simulation/tiering/test_operator_simulation.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_tiering_simulation.py", f"{CLUSTER} log remote", 30, 1_000),
     ("simulation/transactions/test_transactions_simulation.py", TRANSACTIONS, 345, 1_000),
     ("simulation/transactions/test_whole_nodes.py", TRANSACTIONS, 100, 500),
@@ -121,6 +128,13 @@ FOLDERS = {
     "dev": ("docs/ README.md tools/ config/ config app", 3, 2),
     "durability": (LOG, 2, 1),
     "ecosystem": ("api groups", 1, 1),
+    "features/bridges": ("features/bridges", 1, 1),
+    "features/caches": ("features/caches", 1, 1),
+    "features/data_rules": ("features/data_rules rules", 1, 1),
+    "features/registry": ("features/registry schemas", 1, 1),
+    "features/tenants": ("features/tenants", 1, 1),
+    "features/tiered_storage": ("features/tiered_storage remote", 1, 1),
+    "features/transforms": ("features/transforms rivven_connect/", 1, 1),
     "interop": (f"api groups rivven_cli/ rivven_client/ {CONNECTIONS}", 8, 10),
     "properties": ("protocol records rights audit", 1, 1),
     "simulation": (f"{LOG} {GROUPS} {CLUSTER}", 5, 2),
@@ -152,7 +166,9 @@ NIGHTLY_BY_FIXTURE = ("tests/conformance/test_kafkas_answers.py", "tests/conform
 
 def areas_of(words: str, *tests: str) -> tuple[str, ...]:
     """A plain word is a part of the package `rivven`."""
-    paths = (word if word.endswith("/") or word[0].isupper() else f"rivven/{word}" for word in words.split())
+    named = words.split()
+    named += sorted({FEATURES_IN[word] for word in named if word in FEATURES_IN})
+    paths = (word if word.endswith("/") or word[0].isupper() else f"rivven/{word}" for word in named)
     return (*paths, *tests)
 
 
@@ -200,7 +216,7 @@ def folder_jobs(folder: str, files: list[str]) -> list[Job]:
     about, fast_parts, slow_parts = FOLDERS.get(folder, ("", 1, 1))
     jobs = []
     for part in range(min(fast_parts, len(files))):
-        name = f"coverage-{folder}-{part + 1}"
+        name = f"coverage-{name_of(folder)}-{part + 1}"
         selected = ("-m", "not slow and not nightly", *files[part::fast_parts])
         data = f"{COVERAGE}/{name}"
         command = pytest(
@@ -213,7 +229,7 @@ def folder_jobs(folder: str, files: list[str]) -> list[Job]:
         jobs.append(Job(name, f"mkdir -p {data} && {command}", seconds=180, may_be_empty=True))
     for part in range(min(slow_parts, len(files))):
         command = pytest("-m", "slow and not nightly", *files[part::slow_parts])
-        jobs.append(Job(f"slow-{folder}-{part + 1}", command, seconds=180, may_be_empty=True))
+        jobs.append(Job(f"slow-{name_of(folder)}-{part + 1}", command, seconds=180, may_be_empty=True))
     for path in files:
         if path in NIGHTLY_BY_FIXTURE or "mark.nightly" in (ROOT / path).read_text():
             parts = NIGHTLY_PARTS.get(path, 1)
@@ -228,7 +244,8 @@ def all_jobs() -> list[Job]:
     folders: dict[str, list[str]] = {}
     for path in sorted(ROOT.glob("tests/**/test_*.py")):
         relative = path.relative_to(ROOT)
-        folders.setdefault(relative.parts[1], []).append(relative.as_posix())
+        folder = "/".join(relative.parts[1 : 3 if relative.parts[1] == "features" else 2])
+        folders.setdefault(folder, []).append(relative.as_posix())
     jobs = series_jobs() + [job for folder, files in folders.items() for job in folder_jobs(folder, files)]
     measured = tuple(job.name for job in jobs if job.name.startswith("coverage-"))
     data = " ".join(f"{COVERAGE}/{name}/data" for name in measured)

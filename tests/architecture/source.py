@@ -10,6 +10,17 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys")
+REQUEST_PATH = (
+    "rivven.api",
+    "rivven.features.bridges.serving.policy",
+    "rivven.features.bridges.serving.readers",
+    "rivven.features.caches.index",
+    *(f"rivven.features.data_rules.{name}" for name in ("enforcer", "findings", "jobs", "plans", "reports")),
+    "rivven.features.data_rules.topic_rules",
+    *(f"rivven.features.tenants.{name}" for name in ("jwt", "logins", "token_exchange")),
+    "rivven.features.transforms.rights",
+)
+"""The Kafka API's handlers, and the modules of features that work at the same layer."""
 
 
 @dataclass(frozen=True)

@@ -4,9 +4,8 @@ import ast
 
 import pytest
 
-from tests.architecture.source import select
+from tests.architecture.source import REQUEST_PATH, select
 
-HANDLERS = ("rivven.api",)
 GATE = {f"rivven.api.{name}" for name in ("dispatch", "gate", "listing", "names")}
 
 QUESTIONS = {"allowed", "authorized_operations", "decide", "filter", "grants", "grants_one", "probe", "sees"}
@@ -54,7 +53,7 @@ def offences(tree):
 
 def test_handlers_leave_names_to_the_gate():
     gate = select(*GATE)
-    found = {name: offences(module.tree) for name, module in select(*HANDLERS).items() if name not in gate}
+    found = {name: offences(each.tree) for name, each in select(*REQUEST_PATH).items() if name not in gate}
     assert {name: kinds for name, kinds in found.items() if kinds} == EXCEPTIONS
 
 

@@ -23,6 +23,13 @@ PURE = (
     "rivven.protocol*",
     "rivven.records*",
     "rivven.features.bridges.batches",
+    "rivven.features.tenants.delegation",
+    "rivven.features.tenants.exchanged_tokens",
+    "rivven.features.tenants.isolation",
+    "rivven.features.tenants.namespace_acls",
+    "rivven.features.tenants.rbac",
+    "rivven.features.tenants.signing_keys",
+    "rivven.features.tenants.usage.cpu_shares",
     "rivven.machine.state_machine",
     "rivven.cluster.metadata*",
     "!rivven.cluster.metadata.service",  # drives the machine
@@ -40,8 +47,6 @@ PURE = (
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them
-    "!rivven.features.tenants.issuer_guard",  # resolves the names of tenants' providers
-    "!rivven.features.tenants.issuers",  # joins their keys to a tenant's metadata
     "!rivven.identity.verification",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.session*",  # ends live sessions

@@ -6,7 +6,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-from tests.architecture.source import select
+from tests.architecture.source import REQUEST_PATH, select
 
 MAY_USE_ANY = {
     "rivven.api.dispatch": "carries the messages of every API",
@@ -24,7 +24,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def functions() -> Iterator[tuple[str, Function]]:
-    for name, module in select("rivven.api").items():
+    for name, module in select(*REQUEST_PATH).items():
         yield from ((name, node) for node in ast.walk(module.tree) if isinstance(node, Function))
 
 

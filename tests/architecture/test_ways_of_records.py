@@ -13,8 +13,18 @@ from tests.architecture.source import ROOT, Module, by_name, modules, select
 from tests.features.data_rules.ways import NO_WAYS, SAMPLES, WAYS, kinds_in_the_code
 from tests.features.tenants.isolation.routes import catalogue
 
-SERVE_CLIENTS = ("rivven.api", "rivven.http", "rivven.server")
+SERVE_CLIENTS = ("rivven.api", "rivven.app.routes", "rivven.features", "rivven.http", "rivven.server")
 HANDLE = "rivven.api.topic_handle"
+USE_A_LOG = {
+    "rivven.features.bridges.comparison": "a bridge copies batches as a replica does",
+    "rivven.features.bridges.fetcher": "the same",
+    "rivven.features.bridges.partition_mirror": "the same",
+    "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",
+    "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",
+}
+"""The modules of features that bypass the handle, and why."""
+HEAD_WRITER = {"rivven.features.tiered_storage.service": "part.writer"}
+"""This attribute writes a partition's head object in the bucket, and no record."""
 OF_A_LOG = {"writer", "hot_tail", "read_from", "read_cold", "append_internal", "append_replica"}
 CARRIERS = OF_A_LOG - {"writer"} | {"TopicHandle", "TopicHandles", "RemoteReader", "dump_segment"}
 CARRIERS |= {"ProduceRequest", "FetchRequest", "ShareFetchRequest"}
@@ -31,13 +41,16 @@ def ways_around(module):
             # A partition's `append` takes batch, header and time. A handle's also takes the partition.
             case ast.Call(ast.Attribute(attr="append"), given, named) if len(given) == 3 or named:
                 found.append(node)
+    found = [node for node in found if ast.unparse(node) != HEAD_WRITER.get(module.name)]
     return [f"{module.path}:{node.lineno}: {ast.unparse(node)}" for node in found]
 
 
 def test_no_other_module_that_serves_clients_reads_or_appends():
-    others = [each for name, each in select(*SERVE_CLIENTS).items() if name != HANDLE]
+    allowed = select(HANDLE, *USE_A_LOG)
+    others = [each for name, each in select(*SERVE_CLIENTS).items() if name not in allowed]
     assert [way for module in others for way in ways_around(module)] == []
-    assert ways_around(by_name()[HANDLE])
+    assert [name for name, module in allowed.items() if not ways_around(module)] == []
+    assert all(text in by_name()[name].text for name, text in HEAD_WRITER.items())
 
 
 @pytest.mark.parametrize(

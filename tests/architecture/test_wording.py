@@ -32,6 +32,7 @@ SENTENCE_WORDS_MAX = 35
 
 
 def files(*patterns: str) -> list[Path]:
+    assert all(any(ROOT.glob(pattern)) for pattern in patterns), f"one of {patterns} matches no file"
     return sorted(path for pattern in patterns for path in ROOT.glob(pattern))
 
 

@@ -4,6 +4,7 @@ import shlex
 import subprocess
 import sys
 from collections import Counter
+from itertools import chain
 
 import pytest
 
@@ -48,11 +49,15 @@ def test_the_table_names_only_what_is_there(jobs):
     assert len({job.name for job in jobs}) == len(jobs)
     named = {*soak_jobs.SETTINGS, *soak_jobs.WHOLE, *soak_jobs.NIGHTLY_PARTS, *soak_jobs.NIGHTLY_BY_FIXTURE}
     assert named | {f"tests/{file}" for file, *_ in soak_jobs.LONG} <= FILES.keys()
-    assert [area for area in {area for job in jobs for area in job.areas} if not any(paths_of(area))] == []
+    assert [area for area in {area for job in jobs for area in job.areas} if not has_files(area)] == []
+    assert [folder for folder in soak_jobs.FOLDERS if not has_files(f"tests/{folder}")] == []
+    assert [word for word in soak_jobs.FEATURES_IN if not has_files(f"rivven/{word}")] == []
 
 
-def paths_of(area):
-    return ROOT.glob(area.rstrip("/") + "*")
+def has_files(area):
+    """A folder that was moved leaves its bytecode behind, which does not count."""
+    paths = chain([ROOT / area, ROOT / f"{area}.py"], (ROOT / area).rglob("*"))
+    return any(path.is_file() and path.suffix != ".pyc" for path in paths)
 
 
 def test_seeds_are_fixed_unless_others_are_named(monkeypatch):

@@ -1016,7 +1016,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "events that wait for the trails of tenants",
             "features.tenants.audit.writer:ALL_EVENTS_MAX",
             "the event is only counted",
-            kept_in="app.tenant_audit",
+            kept_in="features.tenants.audit.writer",
         ),
     ),
     "Partitions": (
@@ -1025,14 +1025,14 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "cluster.metadata.topics:PARTITIONS_TOTAL_MAX",
             "`POLICY_VIOLATION` (44)",
             share=f"{OF_ITS_TOPICS}; a tenant nine tenths",
-            kept_in="api.partition_shares cluster.metadata.realm_topics",
+            kept_in="api.partition_shares cluster.metadata.tenants.topics",
         ),
         Pool(
             "partitions of a cluster",
             "cluster.metadata.topics:CLUSTER_PARTITIONS_MAX",
             "`POLICY_VIOLATION` (44)",
             share=f"{OF_ITS_TOPICS}; a tenant nine tenths",
-            kept_in="api.partition_shares cluster.metadata.realm_topics",
+            kept_in="api.partition_shares cluster.metadata.tenants.topics",
         ),
         Pool(
             "idempotent producers, counted once for each partition that a node leads",
@@ -1082,7 +1082,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "features.data_rules.enforcer:PLANS_MAX",
             "the one that was unused longest is made again when needed",
             share=IN_TURN,
-            kept_in="api.data_rules.enforcer",
+            kept_in="features.data_rules.enforcer",
         ),
         Pool(
             "schemas as the rules on data need them",
@@ -1090,13 +1090,13 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "the one that was unused longest is parsed again when needed",
             "bytes",
             share=IN_TURN,
-            kept_in="api.data_rules.enforcer",
+            kept_in="features.data_rules.enforcer",
         ),
         Pool(
             "different audit events of rules on data in a minute",
             "features.data_rules.reports:KINDS_MAX",
             "further ones are counted together, without their topics",
-            kept_in="api.data_rules.reports",
+            kept_in="features.data_rules.reports",
         ),
         Pool(
             "threads that inflate batches and metrics",
@@ -1188,14 +1188,14 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "42209",
             "bytes",
             share="a tenant gets an equal share once half is used, and at most its quota `schema_bytes`",
-            kept_in="cluster.metadata.realms",
+            kept_in="cluster.metadata.tenants.realms",
         ),
         Pool(
             "processes that parse and compare schemas",
             "features.registry.backend:SCHEMA_PROCESSES_MAX",
             "the request waits",
             share=IN_TURN,
-            kept_in="http.registry.backend",
+            kept_in="features.registry.backend",
         ),
     ),
     "Admin API and console": (
@@ -1216,7 +1216,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "recent findings of personal data",
             "features.data_rules.findings:FINDINGS_KEPT_MAX",
             "the writer's oldest is forgotten",
-            kept_in="api.data_rules.findings",
+            kept_in="features.data_rules.findings",
         ),
         Pool(
             "memory for the keys of caches, of which a tenant or a cache of the root has one share",
@@ -1224,7 +1224,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "the oldest keys are forgotten, and a get that may have missed one is refused (422)",
             "bytes",
             setting="limits.cache_memory_bytes",
-            kept_in="api.cache_index",
+            kept_in="features.caches.index",
         ),
         Pool(
             "connections of the Admin API",
@@ -1256,7 +1256,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "http.relay.nodes:PROCESSES_MAX",
             "the job waits",
             share="two, in turn",
-            kept_in="http.console.nodes",
+            kept_in="http.relay.nodes",
         ),
         Pool(
             "connections of the metrics listener",
@@ -1297,7 +1297,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "features.tenants.issuer_guard:TENANT_FETCHES_MAX",
             "it waits",
             share=FIXED,
-            kept_in="identity.issuer_guard",
+            kept_in="features.tenants.issuer_guard",
         ),
         Pool("tenants", "cluster.metadata.tenants.realms:TENANTS_MAX", POLICY, share=ADMINISTRATORS),
         Pool(
@@ -1305,7 +1305,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "cluster.metadata.tenants.realms:NAMESPACES_MAX",
             POLICY,
             share=NINE_TENTHS,
-            kept_in="cluster.metadata.realms",
+            kept_in="cluster.metadata.tenants.realms",
         ),
         Pool(
             "users with a credential, in the root or in one tenant",
@@ -1331,7 +1331,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "422",
             "bytes",
             share="the root gets nine tenths, and a tenant an equal share once half is used",
-            kept_in="cluster.metadata.realms",
+            kept_in="cluster.metadata.tenants.realms",
         ),
         Pool(
             "vendors, modules and their revocations, in the root or in one tenant",
@@ -1344,7 +1344,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "features.transforms.modules:IMPORTS_MAX",
             "the request waits",
             share="one for the root, and one for each tenant",
-            kept_in="http.wasm_modules",
+            kept_in="features.transforms.modules",
         ),
         Pool(
             "rules on data, in the root or in one tenant",
@@ -1391,7 +1391,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "cluster.metadata.group_configs:GROUPS_MAX",
             "`POLICY_VIOLATION` (44)",
             share="nine tenths, over the groups that it may alter; all with AlterConfigs on the root cluster",
-            kept_in="api.configs cluster.metadata.realm_topics",
+            kept_in="api.configs cluster.metadata.tenants.topics",
         ),
         Pool(
             "unfinished operations on the keys of a cluster",

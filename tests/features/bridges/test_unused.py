@@ -12,13 +12,10 @@ from tests.shipped.tenants import admin_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
-UNUSED = (
-    "rivven.remote",
-    "rivven.features.tiered_storage.backup",
-    "rivven.features.bridges",
-    "rivven.cluster.tiering",
-    "rivven.features.bridges.serving",
-)
+CORE_UNUSED = ("rivven.remote", "rivven.cluster.tiering")
+FEATURES_UNUSED = ("rivven.features.bridges", "rivven.features.tiered_storage")
+ALWAYS_LOADED = ("/__init__.py", "/start.py", "/routes.py")
+"""Every broker starts each feature and lists its routes."""
 PROGRAM = f"""#!{sys.executable}
 import sys
 
@@ -52,7 +49,8 @@ def use(broker, client, topic):
 def assert_nothing_unused(broker):
     imported = (broker.directory / "imported").read_text().split()
     assert "rivven.app.broker" in imported
-    assert not {*select(*UNUSED), "boto3", "botocore"} & set(imported)
+    late = {name for name, each in select(*FEATURES_UNUSED).items() if not each.path.endswith(ALWAYS_LOADED)}
+    assert {*late, *select(*CORE_UNUSED), "boto3", "botocore"} & set(imported) == set()
 
 
 def test_on_a_single_node(tmp_path):

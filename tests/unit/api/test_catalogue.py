@@ -10,6 +10,7 @@ from rivven.api.catalogue import build_table
 from rivven.api.rules import Each, Filter, Open, Reach, Require, Self_, Split
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.messages import REQUESTS, RESPONSES
+from tests.architecture.source import REQUEST_PATH, select
 from tests.unit.api.calling import Handlers
 
 
@@ -39,11 +40,9 @@ def test_what_reaches_beyond_data(table):
 
 def test_every_rule_that_a_handler_can_apply_stands_in_the_table(table):
     stated = {id(rule) for row in table.rows.values() for rule in row.rules}
-    for name, module in list(sys.modules.items()):
-        if name.startswith("rivven.api."):
-            assert not [
-                key for key, value in vars(module).items() if type(value) is Each and id(value) not in stated
-            ]
+    for name in select(*REQUEST_PATH).keys() & sys.modules.keys():
+        members = vars(sys.modules[name])
+        assert not [key for key, value in members.items() if type(value) is Each and id(value) not in stated]
 
 
 def test_every_row_can_say_that_it_failed(table: Any) -> None:

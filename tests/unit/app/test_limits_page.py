@@ -72,7 +72,18 @@ REFUSES_NOBODY = {
     "remote.archive:ATTEMPTS_MAX": "how often a write is repeated at once",
     "features.tiered_storage.fence:ATTEMPTS_MAX": "the same",
     "features.tiered_storage.backup.writer:NAMED_MAX": "how much of a list a log line repeats",
-    "bridges.batches:*": "numbers of the record format",
+    "features.tiered_storage.backup.restore:NAMED_MAX": "how much of a list a message repeats",
+    "features.bridges.batches:*": "numbers of the record format",
+    "features.data_rules.enforcer:*": "how work is divided between the loop and the workers",
+    "features.data_rules.jobs:KEPT_BYTES_MAX": "what a worker caches",
+    "features.data_rules.*review:*": "how far the search for warnings goes",
+    "features.data_rules.sample:FETCHES_MAX": "how many fetches one sample takes",
+    "features.registry.console:*": "how many schemas one console search loads",
+    "features.registry.record_codec:_LACKING_MAX": "the same",
+    "features.tenants.audit.writer:OPERATOR_EVENTS_MAX": "room in a trail, reserved for the operator",
+    "features.tenants.issuer_guard:*": "how many fetches begin, and how many addresses each tries",
+    "features.tenants.token_exchange:NAMESPACES_COMPARED_MAX": "how many namespaces one exchange compares",
+    "features.tenants.usage.cpu_shares:*": "factors of the calculation",
     "features.tiered_storage.backup.backlog:STEPS_MAX": "how finely the age of a backup is known",
     "features.tiered_storage.backup.objects:OBJECT_BYTES_MAX": "more than the limits of the metadata allow",
     "groups.groups:INT64_MAX": "a number of the protocol",
@@ -82,7 +93,6 @@ REFUSES_NOBODY = {
     "config.settings:*": "numbers of the protocol",
     "protocol.*:MAX_UVARINT": "a number of the protocol",
     "protocol.buffers:*": "memory kept for the next request",
-    "protocol.codec:_LEFTOVER_BYTES_MAX": "bytes behind a request, which are ignored",
     "protocol.connection:*": "defaults of settings whose rows are on the page",
 }
 """Constants that are on no page, by pattern of ``module:NAME``, and why."""
@@ -110,6 +120,7 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
         item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)
     }
     assert not missing, "add them to tools/pages/limits.py, or say why they refuse nobody"
+    assert [pattern for pattern in REFUSES_NOBODY if not any(fnmatch(item, pattern) for item in known)] == []
 
 
 def test_each_limit_is_there_once_and_its_settings_exist() -> None:
