@@ -128,7 +128,7 @@ class Replicas:
         self.has_bucket = self.backs_up = False
         """Whether `storage.remote` has a bucket, and backs up all topics but the transaction log to it."""
         self.era_of: Callable[[UUID], int] = lambda _topic_id: 0
-        """Returns a topic's era: the number of times that its data in the bucket was deleted."""
+        """Returns a topic's era, which changes whenever its data in the bucket is deleted."""
         self.with_remote: dict[Partition, None] = {}
         """The partitions whose `remote` is set."""
         self._kind = Partition

@@ -1,3 +1,1 @@
-"""Cluster metadata: topics, credentials, ACLs, broker settings and producer id blocks, as one journaled
-machine.
-"""
+"""Cluster metadata as one journaled state machine: topics, credentials, ACLs, configs and producer ids."""

@@ -1,7 +1,7 @@
-"""The family of access rules, and which rules a filter matches (KIP-11, KIP-290).
+"""The metadata family of ACLs, and the matching of ACL filters (KIP-11, KIP-290).
 
-A rule that could never apply, such as one for a wildcard of groups, is refused, because it would only look
-like protection. Where Kafka accepts such a rule it is stored, and `doubt_about` explains the problem.
+An ACL that could never apply, such as one for a wildcard of groups, is refused, because it would only look
+like protection. Where Kafka accepts such an ACL it is stored, and `doubt_about` explains the problem.
 """
 
 from __future__ import annotations
@@ -31,33 +31,33 @@ from rivven.types import (
 )
 
 RULES_MAX = 100_000
-"""Rules in the cluster. They live in memory (about 300 bytes each) and are indexed anew when they change."""
+"""The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all."""
 
 PRINCIPAL_TYPES = frozenset({"User", "Group", "Role"})
-"""Kafka knows users only; rules for groups and roles are an extension and read like them."""
+"""Kafka has only `User` principals. ACLs for groups and roles are an extension with the same syntax."""
 
 NAME_CHARACTERS_MAX = 1_024
-"""Longest resource, principal or host text of a rule; longer ones match nothing that exists."""
+"""The maximum length of an ACL's resource name or principal. A longer one could match nothing."""
 
 
 ACLS_PER_RECORD = 500
-"""Rules per snapshot event, so that one record stays below 100 KB."""
+"""ACLs per snapshot event, so that one journal record stays below 100 KB."""
 
 
 class AclsAdded(Struct, frozen=True):
-    """Rules that now hold."""
+    """Event: these ACLs were created."""
 
     bindings: tuple[AclBinding, ...]
 
 
 class AclsRemoved(Struct, frozen=True):
-    """Rules that no longer hold."""
+    """Event: these ACLs were deleted."""
 
     bindings: tuple[AclBinding, ...]
 
 
 class Acls:
-    """The family of access rules, in the order of their creation."""
+    """The metadata family of ACLs, in the order of their creation."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -84,7 +84,7 @@ class Acls:
 
     @property
     def bindings(self) -> tuple[AclBinding, ...]:
-        """All rules. They are copied once after each change."""
+        """All ACLs, as a tuple that is rebuilt once after each change."""
         if self._view is None:
             self._view = tuple(self._bindings)
         return self._view
@@ -149,7 +149,7 @@ def _acls(document: dict[str, Any]) -> tuple[AclBinding, ...]:
 
 
 def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], list[RivvenError | None]]:
-    """See `CreateAcls`. A rule that exists already is created again without effect."""
+    """Decides `CreateAcls`. Creating an ACL that already exists succeeds without effect."""
     results: list[RivvenError | None] = []
     added: dict[AclBinding, None] = {}
     for binding in command.bindings:
@@ -168,7 +168,7 @@ def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], lis
 def delete_acls(
     image: Image, command: DeleteAcls
 ) -> tuple[tuple[Any, ...], list[RivvenError | list[AclBinding]]]:
-    """See `DeleteAcls`. A rule matched by two filters is reported by both and removed once."""
+    """Decides `DeleteAcls`. An ACL that two filters match is reported for both, and removed once."""
     results: list[RivvenError | list[AclBinding]] = []
     removed: dict[AclBinding, None] = {}
     for asked in command.filters:
@@ -184,18 +184,18 @@ def delete_acls(
 
 
 def matching(bindings: Iterable[AclBinding], asked: AclFilter) -> list[AclBinding]:
-    """The rules a filter matches, in their order."""
+    """Returns the ACLs that a filter matches, in their order."""
     return [binding for binding in bindings if matches(asked, binding)]
 
 
 def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
-    """Look up a filter that specifies every field, and so matches at most one rule, without a scan. Return
+    """Looks up a filter that specifies every field, and so matches at most one ACL, without a scan. Returns
     None for any other filter."""
     if asked.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
         return None
     if asked.resource_name is None or asked.principal is None or asked.host is None:
         return None
-    if 1 in (asked.resource_type, asked.operation, asked.permission):  # ANY, of each of them
+    if 1 in (asked.resource_type, asked.operation, asked.permission):  # 1 is ANY in all three enums.
         return None
     rule = AclBinding(
         asked.resource_type,
@@ -210,7 +210,7 @@ def named(image: Image, asked: AclFilter) -> list[AclBinding] | None:
 
 
 def matches(asked: AclFilter, binding: AclBinding) -> bool:
-    """Whether a filter matches a rule (semantics of Kafka's AclBindingFilter)."""
+    """Whether a filter matches an ACL, with the semantics of Kafka's AclBindingFilter."""
     return (
         asked.resource_type in (ResourceType.ANY, binding.resource_type)
         and asked.operation in (Operation.ANY, binding.operation)
@@ -239,7 +239,7 @@ def check_filter(asked: AclFilter) -> None:
 
 
 def check_binding(binding: AclBinding) -> None:
-    """Raises InvalidRequest unless the rule is one that can be stored and can match."""
+    """Raises InvalidRequest unless the ACL is well-formed and can be stored."""
     if binding.resource_type in (ResourceType.UNKNOWN, ResourceType.ANY, ResourceType.RULE):
         raise InvalidRequest("an ACL needs one known resource type")
     if binding.pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
@@ -254,9 +254,9 @@ def check_binding(binding: AclBinding) -> None:
 
 
 def doubt_about(binding: AclBinding) -> str:
-    """Explain why a storable rule can never match. The text is empty if it can match.
+    """Returns why a valid ACL can never match, or an empty string if it can.
 
-    Kafka stores such rules, so they are accepted, although their author meant something else.
+    Kafka stores such ACLs, so they are accepted, although their author meant something else.
     """
     name, kind = binding.resource_name, binding.resource_type
     if name == WILDCARD and binding.pattern_type is PatternType.PREFIXED:

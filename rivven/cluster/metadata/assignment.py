@@ -1,4 +1,4 @@
-"""Chooses and checks the nodes of replicas: one for each machine, on different racks, the emptiest first."""
+"""Replica assignment: at most one replica per machine, on different racks, on the emptiest nodes first."""
 
 from __future__ import annotations
 
@@ -12,13 +12,15 @@ DEFAULT_COPIES = 3
 
 
 def default_factor(nodes: Nodes) -> int:
-    """Two machines get one copy, because with two copies either would stop all writing."""
+    """Returns the default replication factor: 3, or 1 below three machines. With two replicas, the loss of
+    either would stop all writes."""
     machines = {node.machine for node in nodes.by_id.values() if node.software}
     return DEFAULT_COPIES if len(machines) >= DEFAULT_COPIES else 1
 
 
 class Assigner:
-    """Remembers its own choices, so that the partitions of one command are spread too."""
+    """Assigns replicas to nodes. It counts its own choices, so the partitions of one command are
+    spread too."""
 
     def __init__(self, nodes: Nodes, replica_counts: Mapping[int, int], first_counts: Mapping[int, int]):
         self._nodes = nodes.by_id
@@ -27,7 +29,8 @@ class Assigner:
         self._firsts = Counter(first_counts)
 
     def for_topic(self, partitions: int, factor: int) -> list[tuple[int, ...]]:
-        """The replicas of new partitions. Each node leads in turn, beginning with those that lead least."""
+        """Returns the replicas of new partitions. Leaders rotate, starting with the nodes that
+        lead fewest."""
         hosts = self._hosts
         # A node that is drained for maintenance must not prevent new topics.
         if factor > len({node.machine for node in hosts}):
@@ -47,11 +50,12 @@ class Assigner:
         return [pattern[index % len(pattern)] for index in range(partitions)]
 
     def filled(self, kept: tuple[int, ...], factor: int) -> tuple[int, ...]:
-        """Add live nodes to `kept` until there are `factor`, or none is left."""
+        """Returns `kept` plus live nodes, up to `factor` replicas or until no machine is left."""
         return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
     def off_drained(self, replicas: tuple[int, ...]) -> tuple[int, ...]:
-        """Replace drained nodes, within their machine if possible. The result may be too short."""
+        """Returns `replicas` with drained nodes replaced, on the same machine if possible. It may
+        be shorter."""
         kept: tuple[int, ...] = ()
         for old in (self._nodes[node_id] for node_id in replicas):
             near = [node for node in self._hosts if node.alive and node.machine == old.machine]
@@ -83,7 +87,7 @@ class Assigner:
 
 
 def check_replicas(nodes: Nodes, assignments: Iterable[tuple[int, ...]]) -> None:
-    """Raises INVALID_REPLICA_ASSIGNMENT for replicas that somebody chose by hand."""
+    """Validates manual replica assignments. Raises INVALID_REPLICA_ASSIGNMENT."""
     for replicas in set(assignments):
         if not replicas or len(set(replicas)) != len(replicas):
             problem = "a partition needs at least one replica, and each on another broker"

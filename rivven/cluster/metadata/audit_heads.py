@@ -1,8 +1,8 @@
-"""The family that keeps a second copy of the audit trail's newest known head, in another file.
+"""The metadata family that keeps a second copy of the audit trail's head: its last line's number and hash.
 
 To hide a truncation of the audit log, an attacker must also cut the metadata journal, which loses other data
-too. The next start compares the two. The module is pure and does not know the format of audit lines.
-The family also has the public keys with which tenants verify their trails.
+too. The next start compares the two. The module is pure and does not know the format of audit lines. The
+family also has the public keys with which tenants verify their trails.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ class KeepAuditHead(Struct, frozen=True):
 
 
 class AuditHeadKept(Struct, frozen=True, omit_defaults=True):
-    """Event: the newest line that is known to have been on stable storage."""
+    """Event: the newest audit line that is known to have been on stable storage."""
 
     sequence: int
     hash: str
     member: int = 0
-    """In a cluster, whose trail it is. A node that was replaced is a new member, with a new trail."""
+    """The member id of the trail's node in a cluster. A replaced node is a new member, with a new trail."""
 
 
 class AuditKey(Struct, frozen=True):
@@ -46,13 +46,13 @@ class AuditKey(Struct, frozen=True):
 
 
 class KeepAuditKey(Struct, frozen=True):
-    """Command. No reply."""
+    """Command: store a node's public key for the audit trails of tenants. No reply."""
 
     key: AuditKey
 
 
 class AuditHeads:
-    """Keeps only the newest head of each node, because it vouches for all earlier ones."""
+    """The newest audit head of each node. The hash chain makes it vouch for all earlier lines."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(AuditHeadKept, "audit-head", "sequence"),
@@ -64,7 +64,7 @@ class AuditHeads:
         self.version = 0
         self._by_node: dict[int, AuditHeadKept] = {}
         self.keys: list[AuditKey] = []
-        """The oldest first."""
+        """The public keys that verify the audit trails of tenants, oldest first."""
 
     def head(self, member: int = 0) -> AuditHeadKept | None:
         kept = self._by_node.get(node_of(member))

@@ -1,7 +1,7 @@
 """Decides when `cluster.balance: auto` moves replicas, and when it pauses. `balance` plans the moves.
 
-Nothing here is stored. The metadata machine ends a move that has begun, whichever node is the controller, and
-every node notes since when the others are down, so a new controller goes on where the last one stopped.
+Nothing here is stored. The metadata state machine completes a started move under any controller. Every node
+tracks how long the others have been down, so a new controller continues where the last one stopped.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ STEADY_SECONDS = 60.0
 
 
 class Round(NamedTuple):
-    """The moves to begin, and what `cluster status` says until the next round."""
+    """One balancing round: the moves to start, and the state that `cluster status` shows until the next."""
 
     moves: list[Move]
     state: BalanceState
 
 
 class AutoBalance:
-    """`observe` is called on every node, and `decide` on the controller. Times are monotonic seconds."""
+    """The automatic balancer's policy. Every node calls `observe`, and the controller calls `decide`. Times
+    are monotonic seconds."""
 
     def __init__(self, down_seconds: float, moves: int) -> None:
         self._down_seconds = down_seconds
@@ -38,12 +39,13 @@ class AutoBalance:
         """Whether a manual move was seen since the last round."""
 
     def observe(self, nodes: Nodes, now: float) -> None:
-        """After a large outage the nodes return one by one, so the last of them gets its full time."""
+        """Notes since when each node is up or down. The timers restart while half the machines are missing,
+        so that after a large outage the last node to return gets its full time."""
         known = {} if _half_missing(nodes) else self._since
         self._since = {state: known.get(state, now) for state in map(_state, nodes.by_id.values())}
 
     def notice(self, placed: Placed) -> None:
-        """A command begins its moves in batches, which may all begin and end between two rounds."""
+        """Notes manual moves from a committed event, because a batch may start and end between two rounds."""
         self.others_moved |= any(row.moving and not row.automatic for _, row in placed.rows)
 
     def _age(self, node: Node, now: float) -> float:
@@ -52,8 +54,8 @@ class AutoBalance:
     def decide(
         self, nodes: Nodes, topics: list[Topic], copies: Mapping[int, int], disks: Disks, now: float
     ) -> Generator[None, None, Round]:
-        """`copies` has the number of replicas of each node."""
-        nodes = copy(nodes)  # They must fit the topics, whatever changes while this generator waits.
+        """Plans one round, yielding to let other work run. `copies` has the replica count of each node."""
+        nodes = copy(nodes)  # A snapshot that stays consistent with `topics` across yields.
         members = [node for node in nodes.by_id.values() if node.software]
         if pause := _half_missing(nodes) or _upgrade(members, nodes.level, disks) or _drain(members, copies):
             return Round([], BalanceState("paused", pause))
@@ -81,7 +83,7 @@ class AutoBalance:
         return Round([], BalanceState("waiting", wait) if wait else BalanceState("resting"))
 
     def _restart(self, members: list[Node], lost: frozenset[int], now: float) -> str:
-        """Why the nodes that run now may not be those that stay."""
+        """Returns why to postpone levelling (a node is down or just started), or an empty string."""
         steady = min(STEADY_SECONDS, self._down_seconds)
         if down := [node.node_id for node in members if not node.alive and node.node_id not in lost]:
             return f"{_named(down)} may come back within {self._down_seconds:g} s"
@@ -92,7 +94,8 @@ class AutoBalance:
     def _under_way(
         self, topics: list[Topic], lost: frozenset[int], exhausted: frozenset[int]
     ) -> Generator[None, None, tuple[int, int, str]]:
-        """Count the automatic and the manual moves that can end, and name a manual one that cannot."""
+        """Returns the numbers of automatic and manual moves that can finish, and a stuck manual
+        one's name."""
         own, foreign, stuck = 0, 0, ""
         for topic in topics:
             for index, row in enumerate(topic.rows):
@@ -115,7 +118,8 @@ def _named(nodes: Iterable[int]) -> str:
 
 
 def _half_missing(nodes: Nodes) -> str:
-    """So many machines seldom fail for good at once, and the rest could not hold their replicas."""
+    """Returns the reason to pause if half the machines are down, or an empty string. So many seldom fail for
+    good at once, and the rest could not hold their replicas."""
     machines = {node.machine for node in nodes.by_id.values() if node.software}
     missing = machines - nodes.machines(nodes.alive)
     too_many = 2 * len(missing) >= len(machines)

@@ -1,9 +1,10 @@
-"""Plans where replicas should be, for `cluster rebalance` and for `cluster.balance: auto`.
+"""Plans replica moves, for `cluster rebalance` and for `cluster.balance: auto`.
 
-The aims, in their order: no replica on a lost node, no full disk, different racks, even bytes, even numbers
-within each topic and overall, and even leaders. Machines get equal shares, which their processes divide.
-No step gives up an earlier aim for a later one, so planning ends, and a cluster that follows the plans comes
-to rest. The generators yield where other work may run.
+The goals, by priority: no replica on a lost node, no full disk, different racks, even bytes, even replica
+counts per topic and overall, and even leaders. Machines get equal shares, which their processes divide.
+
+No step gives up a higher goal for a lower one, so planning terminates, and repeated plans converge. The
+generators yield where other work may run.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from rivven.errors import ErrorCode, RivvenError
 Replicas = tuple[int, ...]
 
 SMALL_BYTES = 64 << 10
-"""Moving a smaller partition relieves no disk."""
+"""Partitions below this size are not moved to relieve a full disk."""
 SLACK_SHARE, SLACK_BYTES = 20, 512 << 10
-"""A machine's bytes are even within a twentieth of the mean, or within this much.
+"""A machine's bytes count as even within 1/SLACK_SHARE of the mean, or within SLACK_BYTES.
 
-Only twice that distance starts a move, so sizes that waver move nothing.
+Only twice that distance starts a move, so that fluctuating sizes move nothing.
 """
 
 REASONS = {
@@ -59,13 +60,13 @@ class Move(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """How far an automatic plan may go."""
+    """The limits of an automatic plan. `moves` is the most moves that it may have."""
 
     moves: int
     lost: frozenset[int]
-    """The nodes whose replicas are made anew."""
+    """The nodes that have been down for so long that their replicas are rebuilt elsewhere."""
     levelling: bool
-    """False leaves only lost nodes and full disks as reasons."""
+    """Whether to even out the load. If False, only lost nodes and full disks cause moves."""
 
 
 Planning = Generator[None, None, list[Move]]
@@ -73,7 +74,7 @@ _Steps = Generator[None, None, None]
 
 
 class _Counts:
-    """The replicas of one topic, or of all."""
+    """Replica counts by machine, by node and by preferred leader, for one topic or for all."""
 
     def __init__(self) -> None:
         self.machines: dict[int, int] = {}
@@ -87,7 +88,7 @@ def _add(counts: dict[int, int], key: int, amount: int) -> None:
 
 @dataclass(slots=True, eq=False)
 class _Planned:
-    """One partition as the plan has it so far."""
+    """One partition, with the replicas (`target`) that the plan has given it so far."""
 
     topic: str
     index: int
@@ -96,14 +97,14 @@ class _Planned:
     size: int
     counts: _Counts
     weight: int = 0
-    """Its size, or 0 if it is so much smaller than the others that only its number matters.
+    """The size that counts for evening out bytes: 0 for a partition much smaller than the mean.
 
-    Between the two it rises gradually, or a size that wavers would send the partition back and forth.
+    It rises gradually to `size`, or a fluctuating size would send the partition back and forth.
     """
 
 
 class _Enough(Exception):
-    """The plan has as many moves as were asked for."""
+    """Ends planning when the plan has reached `Scope.moves`."""
 
 
 def _in_rack(rack: str | None, others: list[str | None]) -> int:
@@ -111,7 +112,7 @@ def _in_rack(rack: str | None, others: list[str | None]) -> int:
 
 
 def is_stalled(row: PartitionRow, missing: frozenset[int]) -> bool:
-    """Whether a move cannot end without one of these nodes, or lacks a leader."""
+    """Whether a reassignment cannot finish, because it waits for a `missing` node or has no leader."""
     if not row.moving:
         return False
     awaited = without(row.adding, row.synced + row.removing) or row.target
@@ -119,7 +120,7 @@ def is_stalled(row: PartitionRow, missing: frozenset[int]) -> bool:
 
 
 def unfit_for(row: PartitionRow, lost: frozenset[int], exhausted: frozenset[int]) -> frozenset[int]:
-    """The lost nodes, and those that have no room for a replica that a move waits for."""
+    """Returns the `lost` nodes, plus the `exhausted` nodes that the partition's reassignment waits for."""
     behind = without(row.adding, row.synced) or without(row.target, row.synced) if row.moving else ()
     return lost | exhausted.intersection(behind) if behind else lost
 
@@ -140,7 +141,7 @@ class _Planner:
         self._total, self._bytes = _Counts(), Counter[int]()
         self._mean = self._slack = 0
         self._emptiest: list[int] = []
-        """The machines by their number of replicas, and by their bytes. A change empties both lists."""
+        """Caches of the machines sorted by replica count and (`_lightest`) by bytes. A change clears both."""
         self._lightest: list[int] = []
         self._causes: dict[_Planned, tuple[str, int]] = {}
 
@@ -187,7 +188,7 @@ class _Planner:
             yield
         self._mean = sum(self._bytes[machine] for machine in self._processes) // (len(self._processes) or 1)
         self._slack = max(SLACK_BYTES, self._mean // SLACK_SHARE)
-        if self._scope is None:  # Whoever asks for a rebalance gets nearly empty partitions spread anyway.
+        if self._scope is None:  # A manual rebalance spreads nearly empty partitions even on full disks.
             for machine in self._disks.room.keys() - {self._machine.get(node) for node in self._exhausted}:
                 self._disks.room[machine] = max(self._disks.room[machine], SLACK_BYTES)
         return parts
@@ -197,7 +198,7 @@ class _Planner:
         yield from _each(self._relieve, largest)
         if self._scope and not self._scope.levelling:
             return
-        # Numbers go first, because that often evens the bytes too, and spreads each topic.
+        # Even out replica counts first: that often evens the bytes too, and spreads each topic.
         yield from _until_done(self._even_numbers, movable)
         while (yield from _each(self._even_bytes, largest)):
             yield from _until_done(self._even_numbers, movable)
@@ -225,17 +226,17 @@ class _Planner:
         self._emptiest, self._lightest = [], []
 
     def _exchange(self, part: _Planned, source: int, target: int, cause: str) -> None:
-        """The room that a move frees is not given away, because the moves of a plan may run in any order."""
+        """Plans to move one replica. The space that it frees is not reused, as moves may run in any order."""
         self._change(part, tuple(target if node == source else node for node in part.target), cause, source)
         for node, size in ((source, -part.size), (target, part.size)):
             self._disks.excess[self._machine[node]] += size
             if node not in part.row.replicas:
                 self._disks.take(self._machine[node], size)
 
-    # -- judging a place -------------------------------------------------------------------------------------
+    # -- scoring a placement ---------------------------------------------------------------------------------
 
     def _others(self, part: _Planned, source: int) -> tuple[list[int], list[str | None]]:
-        """The machines and the racks of the replicas that stay."""
+        """Returns the machines and the racks of the partition's replicas other than `source`."""
         others = without(part.target, (source,))
         return [self._machine[node] for node in others], [self._rack[node] for node in others]
 
@@ -249,19 +250,19 @@ class _Planner:
         return min(self._processes[machine], key=lambda node: self._process_load(part, node))
 
     def _by_load(self, part: _Planned) -> Iterator[int]:
-        """All machines in the order of `_load`. Few are sorted for a small topic."""
+        """Yields all machines in the order of `_load`. Only those with replicas of the topic need sorting."""
         own, total = part.counts.machines, self._total.machines
         order = self._emptiest = self._emptiest or sorted(self._processes, key=lambda key: total.get(key, 0))
         yield from (machine for machine in order if not own.get(machine))
         yield from sorted(filter(own.get, order), key=own.__getitem__)
 
     def _unevenness(self, machine: int, more: int) -> int:
-        """How much further from even the machine is with that many more bytes."""
+        """Returns how much a machine's squared byte imbalance would grow with `more` bytes."""
         off = self._bytes[machine] - self._mean
         return max(0, abs(off + more) - self._slack) ** 2 - max(0, abs(off) - self._slack) ** 2
 
     def _best(self, part: _Planned, source: int) -> tuple[int, int] | None:
-        """For a replica that has to go: how many others are in the rack of the best machine, and which."""
+        """Returns the best new place for the replica on `source`: (other replicas in its rack, machine)."""
         taken, racks = self._others(part, source)
         places = [
             (
@@ -277,7 +278,7 @@ class _Planner:
         return (min(places)[0], min(places)[-1]) if places else None
 
     def _unfit(self, part: _Planned) -> list[int]:
-        """The replicas to give up. A move is left alone if it can end, or if somebody has asked for it."""
+        """Returns the replicas to replace. A running move is changed only if it is automatic and stalled."""
         row = part.row
         unfit = unfit_for(row, self._lost, self._exhausted)
         if row.moving and not (row.automatic and is_stalled(row, unfit)):
@@ -381,15 +382,16 @@ def _until_done(step: Callable[[_Planned], bool], parts: list[_Planned]) -> _Ste
 def plan_rebalance(
     nodes: Nodes, topics: list[Topic], disks: Disks | None = None, scope: Scope | None = None
 ) -> Planning:
-    """Partitions stay as they are if they move, lack a leader, or use a node that is down or drained.
+    """Plans a rebalance. It skips partitions that are moving, have no leader, or use a down or drained node.
 
-    With a `scope`, replicas on lost nodes are made anew, and stalled automatic moves get another target.
+    With a `scope`, replicas on lost nodes are rebuilt elsewhere, and stalled automatic moves get a new
+    target.
     """
     return _Planner(nodes, disks or Disks(), scope).plan(topics)
 
 
 def plan_copies(nodes: Nodes, topics: Topics, topic: Topic, copies: int) -> Planning:
-    """Give every partition that many replicas. Raises RivvenError if too few nodes can take one."""
+    """Plans a change of the replication factor to `copies`. Raises RivvenError if there are too few nodes."""
     assigner, by_id, moves = Assigner(nodes, topics.replica_counts, topics.first_counts), nodes.by_id, []
     kept = Counter(row.leader for row in topic.rows)
 

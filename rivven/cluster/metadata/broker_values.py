@@ -12,7 +12,7 @@ from rivven.config.broker_settings import BROKER_SETTINGS, topic_defaults
 from rivven.config.settings import SettingValue
 
 CLUSTER_SCOPE = ""
-"""Dynamic settings of every broker."""
+"""The scope of the dynamic settings that apply to every broker."""
 
 DYNAMIC_SETTINGS = {**BROKER_SETTINGS, **THROTTLE_RATES}
 """All broker settings that a client may name."""

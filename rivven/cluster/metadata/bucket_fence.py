@@ -1,7 +1,7 @@
-"""The family that holds the cluster's fencing token. `tiered_storage/fence.py` keeps a copy in the bucket.
+"""The metadata family of the cluster's fencing token. `tiered_storage/fence.py` copies it to the bucket.
 
-A new token is committed here before it is written to the bucket, and only after the bucket has the one before
-it. So the bucket always has `token` or `previous`, unless another copy of the cluster has gone on.
+A new token is committed here before it is written to the bucket, and only after the bucket has the previous
+one. So the bucket always has `token` or `previous`, unless a clone of this cluster has advanced it.
 """
 
 from __future__ import annotations
@@ -18,14 +18,16 @@ FENCE_LEVEL = 7
 
 
 class AdvanceFence(Struct, frozen=True):
-    """Take `token` if the bucket was `seen` to have the newest one. Reply: the newest `FenceAdvanced`."""
+    """Command: adopt `token` if the bucket's token, `seen`, is the newest. Reply: the
+    newest `FenceAdvanced`."""
 
     seen: str
     token: str
 
 
 class FenceAdvanced(Struct, frozen=True):
-    """`number` counts the tokens. It is 0, and both tokens are empty, before the first one."""
+    """Event: a new fencing token. `number` counts the tokens. Before the first it is 0, and both
+    are empty."""
 
     number: int = 0
     token: str = ""
@@ -33,7 +35,7 @@ class FenceAdvanced(Struct, frozen=True):
 
 
 class BucketFence:
-    """It is empty without `storage.remote`."""
+    """The metadata family of the bucket's fencing token. It is empty without `storage.remote`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(FenceAdvanced, "bucket-fence", "number"),)
     commands: ClassVar[tuple[type, ...]] = (AdvanceFence,)

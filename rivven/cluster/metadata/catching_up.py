@@ -1,4 +1,5 @@
-"""Lets a node learn all that the cluster has committed, before it says that something does not exist."""
+"""A read barrier: a node catches up with the committed metadata before it reports that something
+is missing."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ from rivven.cluster.metadata.service import MetadataService
 
 
 class CatchUp:
-    """One command that changes nothing is in flight at a time, and serves all who waited when it was sent."""
+    """A read barrier. One no-op command is in flight at a time, for all callers that waited when it
+    was sent."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -17,7 +19,8 @@ class CatchUp:
         self._begun = self._done = 0
 
     async def wait(self, seconds: float) -> None:
-        """Raises RivvenError or TimeoutError if no quorum answers. A single node never waits."""
+        """Waits until the image has all earlier commits. Raises RivvenError or TimeoutError without
+        a quorum."""
         if not self._metadata.image.nodes.by_id:
             return
         before = self._begun

@@ -65,7 +65,7 @@ class AlterClientMetrics(Struct, frozen=True):
 
 
 class ClientMetricsChanged(Struct, frozen=True):
-    """All settings of a subscription after the change. Without any, it is deleted."""
+    """Event: all settings of a subscription after a change. Empty settings delete the subscription."""
 
     name: str
     settings: dict[str, str]
@@ -78,7 +78,8 @@ class ClientMetrics:
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, dict[str, str]] = {}
-        """Each change replaces this object, so a reader may pause, and can tell a change by its identity."""
+        """Settings by subscription. A change replaces the dict, so readers may await, and compare by
+        identity."""
 
     def decide(self, command: AlterClientMetrics, image: Image, now_ms: int) -> Decided:
         nodes = image.of(Nodes)

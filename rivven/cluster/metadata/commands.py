@@ -1,6 +1,6 @@
-"""The commands of the metadata machine. Each names its reply; failures are RivvenErrors.
+"""The core commands of the metadata state machine. Each docstring names the reply. Failures are RivvenErrors.
 
-Values only. Entropy (topic ids, cluster id, salts) is chosen by whoever sends the command.
+Commands are plain values. The sender chooses all random values: topic ids, the cluster id and salts.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from rivven.protocol.scram import ScramVerifier
 from rivven.types import AclBinding, AclFilter
 
 DEFAULT = -1
-"""As partition count or replication factor: what the broker's settings say (KIP-464)."""
+"""As a partition count or replication factor: use the broker's default (KIP-464)."""
 
 
 class InitialiseCluster(Struct, frozen=True):
@@ -38,7 +38,7 @@ class CreateTopic(Struct, frozen=True):
     configs: tuple[tuple[str, str | None], ...] = ()
     validate_only: bool = False
     internal: bool = False
-    """Set by the broker itself, for its own topics."""
+    """True for the broker's internal topics. Only the broker sets it."""
 
 
 class DeleteTopic(Struct, frozen=True):
@@ -46,14 +46,14 @@ class DeleteTopic(Struct, frozen=True):
 
     topic_id: UUID
     despite: str = "none"
-    """The `deletion.protection` that does not stop it: "while_read" if the sender has found no reader, and
-    "always" for an erasure, which no protection stops."""
+    """The `deletion.protection` value to override: "while_read" if the sender has found no consumer, and
+    "always" for an erasure, which overrides every protection."""
     grace_ms: int = 0
-    """How long it can be restored. With 0 it goes at once, even if it is kept already."""
+    """How long the topic can be restored. With 0 it is purged at once, even if it is soft-deleted already."""
 
 
 class RestoreTopic(Struct, frozen=True):
-    """Bring a kept topic back under a stored name, unless it was deleted anew since. Reply: the `Topic`."""
+    """Restore a soft-deleted topic under a stored name, unless it was deleted again. Reply: the `Topic`."""
 
     topic_id: UUID
     deleted_ms: int
@@ -61,7 +61,7 @@ class RestoreTopic(Struct, frozen=True):
 
 
 class PurgeTopic(Struct, frozen=True):
-    """End the grace period of a kept topic, unless it was restored since. Reply: None."""
+    """Delete a soft-deleted topic for good, unless it was restored meanwhile. Reply: None."""
 
     topic_id: UUID
     deleted_ms: int
@@ -94,7 +94,7 @@ class ConfigChange(Struct, frozen=True):
 
 
 class AlterTopicConfigs(Struct, frozen=True):
-    """Change a topic's own settings; `replace` forgets all that are not named. Reply: None."""
+    """Change a topic's config overrides. `replace` removes all that are not listed. Reply: None."""
 
     name: str
     changes: tuple[ConfigChange, ...]
@@ -154,19 +154,19 @@ class StoreScram(Struct, frozen=True):
 
 
 class CreateAcls(Struct, frozen=True):
-    """Add rules. Reply: a list with a RivvenError or None for each."""
+    """Create ACLs. Reply: a list with a RivvenError or None for each."""
 
     bindings: tuple[AclBinding, ...]
 
 
 class DeleteAcls(Struct, frozen=True):
-    """Remove the rules filters match. Reply: for each filter a RivvenError or the list of what it matched."""
+    """Delete the ACLs that the filters match. Reply: for each filter, a RivvenError or the matched ACLs."""
 
     filters: tuple[AclFilter, ...]
 
 
 class RemoveAcls(Struct, frozen=True):
-    """Remove exactly these rules, as far as they exist. Reply: None."""
+    """Delete exactly these ACLs, ignoring those that do not exist. Reply: None."""
 
     bindings: tuple[AclBinding, ...]
 

@@ -1,7 +1,7 @@
-"""Deciding about settings of topics and of the broker: parsing, SET/DELETE/APPEND/SUBTRACT, contradictions.
+"""Validates changes of topic and broker configs: parsing, SET/DELETE/APPEND/SUBTRACT, and conflicts.
 
-Pure. The tables in `config` know names, types and bounds; this module knows what may be done with them
-(KIP-339). Stored values are canonical texts, so equal settings compare equal.
+Pure. The tables in `config` define names, types and bounds, and this module applies the operations of
+KIP-339. Values are stored in canonical form, so equal settings compare equal.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS, check_t
 from rivven.errors import InvalidConfig, InvalidRequest
 
 FIXED_OF_INTERNAL = frozenset({"cleanup.policy"})
-"""Settings of the broker's own topics that nobody may change: without compaction groups would be lost."""
+"""Immutable settings of internal topics: without compaction, consumer groups would be lost."""
 
 TOPIC_SYNONYMS = frozenset(name for setting in TOPIC_SETTINGS for name in synonyms_of(setting))
 """The broker settings that give topics their defaults."""
@@ -53,7 +53,7 @@ def checked_topic_configs(own: dict[str, str], defaults: Mapping[str, str]) -> d
 def altered_topic_configs(
     current: Mapping[str, str], command: AlterTopicConfigs, defaults: Mapping[str, str], *, internal: bool
 ) -> dict[str, str]:
-    """A topic's own settings after the command."""
+    """Returns a topic's config overrides after the command. Raises InvalidConfig or InvalidRequest."""
     configs = changed_configs(KNOWN, "topic", current, command.changes, command.replace, defaults)
     if internal:
         for name in FIXED_OF_INTERNAL:
@@ -67,7 +67,7 @@ def altered_topic_configs(
 def check_tiers(
     nodes: Nodes, broker: BrokerValues, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
-    """Remote storage is turned on only where every node has a bucket, and off only as KIP-950 says."""
+    """Raises unless tiering is turned on with a bucket on every node, or turned off as KIP-950 demands."""
     if any(configs[name] != TOPIC_DEFAULTS[name] for name in configs.keys() & TIER_SETTINGS):
         nodes.require_level(TIERS_LEVEL, "the settings of remote storage")
     if configs.get(TIERED) == "true" != before.get(TIERED):
@@ -90,7 +90,7 @@ def altered_broker_configs(
     topic_configs: Iterable[Mapping[str, str]],
     nodes: Collection[int],
 ) -> dict[str, str]:
-    """The settings of the command's scope after it. They may not contradict any of `topic_configs`."""
+    """Returns the scope's dynamic configs after the command. Raises if they conflict with `topic_configs`."""
     node_id, static = broker.node_id, broker.static
     if command.scope not in (CLUSTER_SCOPE, str(node_id), *map(str, nodes)):
         raise InvalidRequest("there is no such broker")
@@ -116,7 +116,7 @@ def _check_topics_still_work(
     node_id: int,
     static: Mapping[str, SettingValue],
 ) -> None:
-    """Defaults apply to every topic: refuse one that contradicts what some topic has set itself."""
+    """Raises InvalidConfig if the new topic defaults conflict with any topic's overrides."""
     values = dict(static)
     for scope in (CLUSTER_SCOPE, str(node_id)):
         for name, text in dynamic.get(scope, {}).items():

@@ -1,6 +1,6 @@
-"""What a topic's or the broker's settings are and where each value comes from (KIP-226, KIP-569).
+"""Builds DescribeConfigs entries: each setting's value, source and synonyms (KIP-226, KIP-569).
 
-Pure. Every setting of the tables has an entry; sources and the order of synonyms are Kafka's.
+Pure. Every known setting has an entry. The sources and the order of synonyms are Kafka's.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class ConfigSource(IntEnum):
 
 
 class Synonym(Struct, frozen=True):
-    """One place a value could come from."""
+    """A config synonym, as in Kafka: the value that one source gives a setting."""
 
     name: str
     value: str | None
@@ -91,7 +91,7 @@ def topic_entries(
     defaults: Mapping[str, str],
     wanted: Collection[str] | None = None,
 ) -> list[ConfigEntry]:
-    """Settings of a topic, all or the wanted ones, by name. `defaults` as the broker gives them now."""
+    """Returns a topic's `wanted` entries, or all, sorted by name. `defaults` are the broker's defaults."""
     entries = []
     for name in _names(KNOWN, wanted):
         setting = KNOWN[name]
@@ -107,7 +107,7 @@ def _topic_places(name: str, own: Mapping[str, str], layers: BrokerLayers) -> It
         yield Synonym(name, own[name], ConfigSource.DYNAMIC_TOPIC)
     names = synonyms_of(name) if name in TOPIC_SETTINGS else ()
     places = (place for broker_name in names for place in layers.places(broker_name))
-    # As Kafka: a coarser unit alone (log.retention.hours) is no synonym.
+    # As in Kafka, a setting in a coarser unit (log.retention.hours) is no synonym on its own.
     yield from dropwhile(lambda place: place.name != names[0], places)
 
 

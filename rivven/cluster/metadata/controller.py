@@ -1,4 +1,4 @@
-"""The metadata machine. It passes each command to the family that decides it."""
+"""The metadata state machine. It dispatches each command to the family that decides it."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class MetadataMachine:
             events, reply = kept_topics.decide(command, self.image, now_ms)
         else:
             events, reply = self.image.of(family).decide(command, self.image, now_ms)
-        if keeps:  # Nothing else follows before the purge.
+        if keeps:  # A soft delete causes no cleanup until the topic is purged.
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)
         events = self.image.of(Bridges).beside(asked, events, self.image, now_ms)

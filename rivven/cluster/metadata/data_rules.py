@@ -1,6 +1,6 @@
-"""The family of rules on data: the newest revisions of all rules of the root, or of one namespace. Pure.
+"""The metadata family of data rules: the newest revisions of the root's or one namespace's rule set. Pure.
 
-Rules change only as a whole. The node that takes a change has compiled it, so the machine checks only bounds.
+A change replaces the whole set. The node that received it has compiled it, so only limits are checked here.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from rivven.rules.rule import DataRule
 from rivven.types import WILDCARD
 
 DATA_RULES_MAX = 1_000
-"""Rules of the root, or of all namespaces of one tenant together."""
+"""The limit on data rules of the root, or of all namespaces of one tenant together."""
 
 REVISION_KIB_MAX = 512
-"""All rules of one revision as JSON. One record of the journal holds them."""
+"""The size limit of one revision's data rules as JSON, because one journal record holds them."""
 
 REVISIONS_MAX = 20
-"""The revisions that are kept, with the one in force."""
+"""How many revisions of the data rules are kept, including the current one."""
 
 
 class RulesRevision(Struct, frozen=True, omit_defaults=True):
-    """All rules as one change left them. `restores` is the revision that a rollback has copied."""
+    """Event: all data rules after one change. `restores` is the revision that a rollback has copied."""
 
     number: int
     rules: tuple[DataRule, ...]
@@ -38,9 +38,9 @@ class RulesRevision(Struct, frozen=True, omit_defaults=True):
 
 
 class PutDataRules(Struct, frozen=True):
-    """Command: replace all rules, if the revision in force is still `after`. Reply: the revision in force.
+    """Command: replace all data rules, if the current revision is still `after`. Reply: the current revision.
 
-    Rules that are in force already make no new revision.
+    An unchanged set of data rules makes no new revision.
     """
 
     rules: tuple[DataRule, ...]
@@ -50,7 +50,7 @@ class PutDataRules(Struct, frozen=True):
 
 
 class TopicCover:
-    """Finds the rules of a topic without walking all rules. A name that ends in a star is a prefix."""
+    """An index from topic names to data rules. A topic name that ends in `*` is a prefix."""
 
     def __init__(self, rules: Sequence[DataRule]) -> None:
         self._rules = rules
@@ -73,14 +73,14 @@ class DataRules:
     def __init__(self) -> None:
         self.version = 0
         self.revision = 0
-        """The number of the revision in force, which is the same on all nodes. It is 0 before the first."""
+        """The number of the current revision, which is the same on all nodes. It is 0 before the first."""
         self.rules: tuple[DataRule, ...] = ()
         self.revisions: tuple[RulesRevision, ...] = ()
-        """The oldest comes first."""
+        """The retained revisions, oldest first."""
         self._cover: TopicCover | None = None
 
     def covering(self, topic: str) -> tuple[DataRule, ...]:
-        """The rules of a topic, by its local name, in the order in which they were written."""
+        """Returns the data rules that cover a topic, given its local name, in their configured order."""
         if not self.rules or topic in RESERVED_TOPICS:
             return ()
         if self._cover is None:
@@ -98,7 +98,7 @@ class DataRules:
         return (made,), made.number
 
     def conflict(self, expected: int) -> RivvenError:
-        """The refusal of a change that expects another revision to be in force."""
+        """Returns the error for a change that was based on revision `expected`, which is not current."""
         by = f" by {self.revisions[-1].principal}" if self.revisions else ""
         return RivvenError(
             f"the rules are at revision {self.revision}{by}, not at {expected}; nothing was changed",
@@ -113,7 +113,7 @@ class DataRules:
         return iter(self.revisions)
 
     def added_kib(self, event: RulesRevision) -> int:
-        """How a new revision changes the size of all that are kept."""
+        """Returns by how many KiB a new revision changes the total size of the retained revisions."""
         dropped = self.revisions[0].rules if len(self.revisions) == REVISIONS_MAX else ()
         return _kib(event.rules) - _kib(dropped)
 
@@ -123,7 +123,7 @@ def _kib(rules: Sequence[DataRule]) -> int:
 
 
 def check_size(rules: Sequence[DataRule]) -> None:
-    """Raises InvalidRequest for more than one revision can hold."""
+    """Raises InvalidRequest if the data rules exceed the count or size limit of one revision."""
     if len(rules) > DATA_RULES_MAX:
         raise InvalidRequest(f"there can be at most {DATA_RULES_MAX} rules")
     if _kib(rules) > REVISION_KIB_MAX:

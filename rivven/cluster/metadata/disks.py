@@ -1,4 +1,4 @@
-"""What the nodes report about their disks and their balance, and the room that each machine has left."""
+"""The nodes' disk reports, the balancer's status, and the accounting of each machine's free space."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.partition_state import PartitionRow
 
 MARGIN_PERCENT = 5
-"""Moves leave a disk this far below full, so that it does not have to be relieved at once."""
+"""Moves fill a disk only to this many percentage points below the limit, to avoid moving data back."""
 
 
 class DiskReport(Struct, frozen=True):
-    """One node's disk, in bytes. `free` is what records may still take."""
+    """One node's disk usage in bytes. `free` is the space that is still available for records."""
 
     used: int
     free: int
@@ -26,7 +26,7 @@ class DiskReport(Struct, frozen=True):
 
 
 class Disks(NamedTuple):
-    """The answers of the live nodes. Those of an older version are neither in `reports` nor `silent`."""
+    """The disk reports of the live nodes. A node too old to report is in neither `reports` nor `silent`."""
 
     reports: Mapping[int, DiskReport] = {}
     silent: frozenset[int] = frozenset()
@@ -39,42 +39,44 @@ class Disks(NamedTuple):
 
     @property
     def exhausted(self) -> frozenset[int]:
-        """The nodes with under a hundredth of their room left. Retention lets it waver around nothing."""
+        """The nodes with under 1% free space. The threshold is above 0 because retention keeps
+        freeing some."""
         return frozenset(node for node, report in self.reports.items() if 99 * report.free < report.used)
 
 
 class BalanceState(Struct, frozen=True):
-    """What `cluster.balance: auto` does: off, resting, moving, waiting, paused or blocked."""
+    """The status of `cluster.balance: auto`: off, resting, moving, waiting, paused or blocked."""
 
     state: str = "off"
     reason: str = ""
 
 
 class DiskRoom:
-    """The processes of a machine share one disk. A machine without a report has no known limit."""
+    """Free disk space by machine, whose processes share one disk. A machine without a report has no limit."""
 
     def __init__(self, nodes: Mapping[int, Node], disks: Disks) -> None:
         self._nodes = nodes
         self._reports = {node: report for node, report in disks.reports.items() if node in nodes}
         self.room: dict[int, int] = {}
-        """The bytes that each machine may still be given."""
+        """By machine: the bytes that moves may still add."""
         self.excess = Counter[int]()
-        """The bytes that each machine has to give up in order not to be full."""
+        """By machine: the bytes that must move away to bring the disk below its limit."""
         for node, report in sorted(self._reports.items(), key=lambda item: -item[1].free):
             machine, percent = nodes[node].machine, (report.used + report.free) / 100
             self.room[machine] = int(percent * (disks.full_percent - MARGIN_PERCENT)) - report.used
             self.excess[machine] = report.used - int(percent * disks.full_percent)
 
     def count_all_as_leaving(self, node: int) -> None:
-        """`count` takes back what stays. The rest is being moved away, or has yet to be deleted."""
+        """Counts all of a node's replicas as about to be deleted. `count` then adds back those that stay."""
         if report := self._reports.get(node):
             held = sum(map(sum, map(dict.values, report.sizes.values())))
             self.excess[self._nodes[node].machine] -= held
 
     def count(self, topic_id: UUID, index: int, row: PartitionRow, stuck: bool) -> int:
-        """Set room aside for what the partition's replicas have yet to fetch, and return its size.
+        """Reserves space for the bytes that the partition's replicas still have to fetch, and returns its
+        size.
 
-        A move that is `stuck` frees nothing.
+        A `stuck` reassignment frees no space.
         """
         held = {
             node: report.sizes.get(topic_id, {}).get(index, 0)

@@ -20,10 +20,11 @@ Decided = tuple[tuple[Any, ...], Any]
 
 
 class EventCodec(Struct, frozen=True):
-    """How one type of event is written in the journal.
+    """The journal encoding of one event type.
 
-    `kind` never changes; `key` says in a dump what the event is about; `members` and `build` are each other's
-    inverse over JSON values. Later versions of an event may add optional members, never change one.
+    `kind` is its stored name and never changes. `key` names the event's subject in a dump. `members` turns an
+    event into JSON values, and `build` reverses that. Later versions may add optional members, never change
+    one.
     """
 
     event: type
@@ -34,7 +35,7 @@ class EventCodec(Struct, frozen=True):
 
 
 def struct_codec(event: type, kind: str, key_field: str) -> EventCodec:
-    """The codec of an event whose members are its fields. None of them may be named `kind`."""
+    """Returns a codec that stores an event's fields as JSON members. No field may be named `kind`."""
     return EventCodec(
         event,
         kind,
@@ -45,22 +46,22 @@ def struct_codec(event: type, kind: str, key_field: str) -> EventCodec:
 
 
 class Family(Protocol):
-    """`version` is the image's version at the last change, so that caches can key on it."""
+    """One kind of metadata. `version` is the image's version at its last change, for use as a cache key."""
 
     codecs: ClassVar[tuple[EventCodec, ...]]
     commands: ClassVar[tuple[type, ...]]
     version: int
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
-        """The events of a command and its reply. Raises RivvenError when it is refused. Changes nothing."""
+        """Returns a command's events and reply without changing state. Raises RivvenError to refuse it."""
         ...
 
     def apply(self, event: Any, version: int) -> None:
-        """Take over one of the family's events."""
+        """Applies one of the family's events to its state."""
         ...
 
     def events(self) -> Iterator[Any]:
-        """Events that make an empty family equal to this one as it is now, however late they are read."""
+        """Returns a snapshot as events. Later changes must not affect it, however late it is iterated."""
         ...
 
 
@@ -83,7 +84,7 @@ class Image:
         }
 
     def of(self, family: type[F]) -> F:
-        """The image's part that belongs to a family."""
+        """Returns this image's instance of a family."""
         part = self._families[family]
         assert isinstance(part, family)
         return part
@@ -94,5 +95,5 @@ class Image:
         self._family_of_event[type(event)].apply(event, self.version)
 
     def events(self) -> Iterator[Any]:
-        """Events that make an empty image equal to this one, versions aside."""
+        """Returns a snapshot: the events that rebuild this image, except for its version numbers."""
         return chain(*[family.events() for family in self._families.values()])

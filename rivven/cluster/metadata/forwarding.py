@@ -1,10 +1,10 @@
-"""Turns commands and their replies into bytes, so that any node can pass a change to the controller.
+"""Serialises commands and their replies, so that any node can forward a change to the controller.
 
-The bytes are MessagePack. A value that is not a scalar is a list that begins with the name of its type. Only
-the types that commands and events declare can be built. Fields go by name and defaults are left out, so a
+The format is MessagePack. A value that is not a scalar is a list that begins with the name of its type. Only
+the types that commands and events declare can be decoded. Fields go by name and defaults are left out, so a
 newer node may add a field as long as it does not use it.
 
-Some commands can be sent again after an attempt without an answer, because the image shows what it did.
+Some commands can be retried after an attempt without a reply, because the image shows that attempt's effect.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from rivven.cluster.metadata.topics import Topic
 from rivven.errors import ErrorCode, RivvenError
 
 REPEATABLE = (CreateTopic, DeleteTopic, CreatePartitions, ElectLeaders, Reassign, UpgradeCluster)
-"""Deciding one of these twice changes no more than deciding it once."""
+"""The idempotent commands, which may be retried after an attempt with an unknown outcome."""
 
 _NOTHING_LEFT = (ErrorCode.ELECTION_NOT_NEEDED, ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
 _SCALARS = (type(None), bool, int, float, str, bytes)
 _COLLECTIONS = {kind.__name__: kind for kind in (tuple, list, frozenset, set)}
 _ODD_TEXT = ("utf-8", "surrogatepass")
 _WIRE_NAMES = {"HashedSecret": "TokenSecret", "PartitionRow": "Row"}
-"""Nodes of all versions must call a type the same, so a class that is renamed gets a line here."""
+"""The wire names of renamed classes. Nodes of all versions must use the same name for a type."""
 
 
 def _wire_name(kind: type) -> str:
@@ -74,10 +74,10 @@ def known_types() -> dict[str, type]:
 
 
 def repeat_of(command: Any, doubts: int) -> Any:
-    """The command to send after `doubts` attempts with an unknown outcome.
+    """Returns the command to send after `doubts` attempts with an unknown outcome.
 
-    A topic that one of them created may be deleted by now. Its id must not come back, because a replica that
-    missed the deletion would take its old records for those of the new topic.
+    A retried `CreateTopic` gets a new topic id, since an earlier attempt's topic may be deleted by now. A
+    replica that missed that deletion would take its old records for those of the new topic.
     """
     if doubts and isinstance(command, CreateTopic):
         return structs.replace(command, topic_id=UUID(int=command.topic_id.int ^ (doubts << 32)))
@@ -85,9 +85,9 @@ def repeat_of(command: Any, doubts: int) -> Any:
 
 
 def reply_of_repeat(command: Any, doubts: int, reply: Any, before: Topic | None, image: MetadataImage) -> Any:
-    """Turn a refusal that an earlier attempt of a command has caused into that attempt's success.
+    """Returns the reply to a retry, turning an error caused by an earlier attempt's success into success.
 
-    `before` is `subject_of` the command when it was submitted, and `image` includes the repeat.
+    `before` is the command's `subject_of` at submission, and `image` already includes the retry.
     """
     if isinstance(command, ElectLeaders | Reassign) and isinstance(reply, list):
         return [None if error and error.code in _NOTHING_LEFT else error for error in reply]
@@ -106,7 +106,7 @@ def reply_of_repeat(command: Any, doubts: int, reply: Any, before: Topic | None,
 
 
 def subject_of(command: Any, image: MetadataImage) -> Topic | None:
-    """The topic that a command deletes or grows, as the image has it."""
+    """Returns the topic that a command deletes or adds partitions to, or None."""
     if isinstance(command, DeleteTopic):
         topic = image.topics_by_id.get(command.topic_id)
         return None if topic is None or (topic.kept and command.grace_ms) else topic
@@ -118,7 +118,7 @@ def pack(value: Any) -> bytes:
 
 
 def unpack(data: bytes) -> Any:
-    """Raises UNSUPPORTED_VERSION."""
+    """Decodes what `pack` encoded. Raises UNSUPPORTED_VERSION for an unknown type or field."""
     try:
         return _built(msgpack.decode(data))
     except (MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
@@ -129,7 +129,7 @@ def unpack(data: bytes) -> Any:
 
 def _plain(value: Any) -> Any:
     kind: type = type(value)
-    # What a client sent is judged only by the leader, so even what MessagePack cannot hold must get there.
+    # Only the controller validates client input, so values that MessagePack cannot hold must reach it too.
     if kind is str and not value.isascii():
         return ["text", value.encode(*_ODD_TEXT)]
     if kind is int and value.bit_length() > 63:

@@ -1,4 +1,4 @@
-"""The family of settings that single groups have. As in Kafka, the group need not exist."""
+"""The metadata family of per-group configs. As in Kafka, the group need not exist."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _SESSIONS = {
 }
 
 _BOUNDED = *_SESSIONS, *_SESSIONS.values(), STANDBYS, "share.record.lock.duration.ms"
-"""The broker's settings give these a lower and an upper bound."""
+"""The group configs whose minimum and maximum come from broker settings."""
 
 _DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
 
@@ -68,7 +68,7 @@ def duration_ms(offset_reset: str) -> int | None:
 
 
 class AlterGroupConfigs(Struct, frozen=True):
-    """Change a group's settings; `replace` forgets all that are not named. Reply: None."""
+    """Change a group's configs. `replace` removes all that are not listed. Reply: None."""
 
     group_id: str
     changes: tuple[ConfigChange, ...]
@@ -84,7 +84,7 @@ class GroupConfigsChanged(Struct, frozen=True):
 
 
 def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
-    """Older nodes know neither these settings nor the groups that they are for."""
+    """Raises UNSUPPORTED_VERSION below `level`, where nodes know neither the group type nor its configs."""
     if nodes.by_id and nodes.level < level:
         raise RivvenError(
             "the new group protocol is available after `rivven cluster upgrade`",
@@ -158,5 +158,5 @@ def _value(own: Mapping[str, str], name: str, broker: Mapping[str, Any]) -> int:
         return int(broker[f"group.{name}"])
     if name not in _BOUNDED:
         return int(own[name])
-    low, high = _bounds(name, broker)  # They may have changed since the value was set.
+    low, high = _bounds(name, broker)  # The bounds may have changed since the value was set.
     return max(low, min(int(own[name]), high))

@@ -1,6 +1,6 @@
-"""Which members of a cluster ever had a copy of each topic. An erasure has to reach or to name all of them.
+"""Tracks the members that ever had a replica of each topic. An erasure must reach or list all of them.
 
-No command changes this family. It watches the events of others, and its own appear only in snapshots.
+No command changes this family. It follows the events of other families, and its own appear only in snapshots.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ KEY_SETTING = "encryption.key"
 
 
 class TopicHolders(Struct, frozen=True, gc=False):
-    """`plain` are the members that had their copy while it was not encrypted. `key_names` are the values
-    that `encryption.key` has had; None in older snapshots, which do not know them."""
+    """The members that ever had a replica of a topic. `plain` had it while it was unencrypted. `key_names`
+    are all past values of `encryption.key`, or None if an older snapshot lacks them."""
 
     topic_id: UUID
     members: tuple[int, ...] = ()
@@ -43,7 +43,7 @@ class Holders:
         self._seen: dict[int, tuple[int, bool]] = {}
 
     def watch(self, event: Any, topics: Topics, nodes: Nodes) -> None:
-        """The event has been applied."""
+        """Updates the holders from another family's event, which has already been applied."""
         match event:
             case Placed(topic_id, rows) if topics.replicas_version == topics.version:
                 self._note(topics.by_id[topic_id], (row for _, row in rows), nodes)

@@ -13,7 +13,7 @@ from rivven.errors import InvalidRequest
 from rivven.records.batch import LOCAL_PRODUCER_IDS
 
 PRODUCER_IDS_PER_BLOCK_MAX = 100_000
-"""Ids one reservation may take; a block is lost at every restart, and there are 2^48 ids."""
+"""The most producer ids in one reservation. Every restart wastes a block, and there are 2^48 ids."""
 
 
 class ClusterInitialised(Struct, frozen=True, omit_defaults=True):
@@ -21,7 +21,7 @@ class ClusterInitialised(Struct, frozen=True, omit_defaults=True):
 
     cluster_id: str
     generation: int = 0
-    """Rises with each restore from the bucket, where a higher one fences the lower."""
+    """Rises with each restore from the bucket. In the bucket, a higher generation fences a lower one."""
 
 
 class ProducerIdsReserved(Struct, frozen=True):
@@ -31,7 +31,7 @@ class ProducerIdsReserved(Struct, frozen=True):
 
 
 class Identifiers:
-    """The cluster id is set once, and producer ids only rise."""
+    """The metadata family of the cluster id, which is set once, and of the next free producer id."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(ClusterInitialised, "cluster", "cluster_id"),

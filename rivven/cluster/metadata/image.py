@@ -90,11 +90,12 @@ FAMILIES: tuple[type[Family], ...] = (
 
 
 class ImageReplaced:
-    """Tells listeners that a snapshot has replaced the image, so anything may be gone without an event."""
+    """A pseudo-event for listeners: a snapshot has replaced the image, so anything may be
+    gone unannounced."""
 
 
 class MetadataImage(Image):
-    """May be read at any time on the event loop. An image that decides nothing needs no arguments."""
+    """All metadata, readable at any time on the event loop. The arguments matter only for decisions."""
 
     def __init__(self, broker: BrokerValues | None = None, topic_names: TopicNameRule = ANY_NAME) -> None:
         super().__init__(FAMILIES, broker or BrokerValues(0, {}), topic_names)
@@ -102,7 +103,7 @@ class MetadataImage(Image):
         self.topics = topics.by_name
         """The topics that clients see."""
         self.topics_by_id = topics.by_id
-        """All topics that are stored, with the deleted ones that are `kept`."""
+        """All stored topics by id, including the soft-deleted ones (`Topic.kept`)."""
         self.find_topic = topics.find
         self.formerly = topics.formerly
         self.former_names = topics.by_former_name
@@ -134,7 +135,7 @@ class MetadataImage(Image):
             self._holders.watch(event, self._topics, self.nodes)
 
     def translation_for(self, stored: str) -> Translation:
-        """That of the namespace which owns a stored name or prefix, with its imports as they are now."""
+        """Returns the name translation, with current imports, of the namespace that owns a stored name."""
         prefix = prefix_of(stored) if self.realms.last_number else ""
         if not prefix:
             return ROOT_TRANSLATION
@@ -144,13 +145,14 @@ class MetadataImage(Image):
         return self.realms.images[namespace.name].of(Sharing).translation(prefix)
 
     def own_rules_covering(self, stored: str) -> tuple[DataRule, ...]:
-        """The rules on data that the namespace which owns a topic has for it."""
+        """Returns the data rules that a topic's own namespace has for it, without inherited ones."""
         realm = realm_of(stored) if self.realms.last_number else ""
         owner = self.realms.images.get(realm) if realm else self
         return () if owner is None else owner.of(DataRules).covering(local(stored) if realm else stored)
 
     def rules_covering(self, stored: str) -> tuple[DataRule, ...]:
-        """With those that a mirror has inherited. The broker's own topics have none."""
+        """Returns a topic's data rules, including those that a mirror inherited. Internal topics
+        have none."""
         rules = self.own_rules_covering(stored)
         topic = self.topics.get(stored) if rules or self.inherited else None
         if topic is not None and topic.topic_id in self.inherited:
@@ -158,7 +160,7 @@ class MetadataImage(Image):
         return () if topic is not None and topic.internal else rules
 
     def region_limits(self) -> Iterator[tuple[str, tuple[str, ...]]]:
-        """Whose data may be only in some regions, and in which."""
+        """Yields each data residency limit: a description of the data's owner, and the permitted regions."""
         yield from (
             (f"tenant {each.name}", each.regions) for each in self.realms.tenants.values() if each.regions
         )
@@ -171,7 +173,7 @@ class MetadataImage(Image):
 
     @property
     def topics_version(self) -> object:
-        """Differs after any change of topics, and from that of any other image."""
+        """A cache key that changes with any change of topics, and differs between images."""
         return self._identity, self._topics.version
 
     @property
@@ -180,13 +182,13 @@ class MetadataImage(Image):
 
     @property
     def lasting_objects(self) -> int:
-        """Roughly how many Python objects the users, the rules and the realms hold."""
+        """An estimate of the long-lived Python objects that the users, the ACLs and the realms hold."""
         of_realms = 20 * len(self.realms.images) + 2 * self.realms.entries
         return 4 * self.of(ScramCredentials).user_count + self._acls.count + of_realms
 
     @property
     def acls(self) -> tuple[int, tuple[AclBinding, ...]]:
-        """The version of the access rules, and the rules."""
+        """The version of the ACLs, and the ACLs."""
         return self._acls.version, self._acls.bindings
 
     @property

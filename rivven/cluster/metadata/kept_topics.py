@@ -1,4 +1,4 @@
-"""Decides about deleted topics during their grace period: keeping, restoring and purging (ADR 0031). Pure."""
+"""Decides the soft delete, restore and purge of topics (ADR 0031). A soft-deleted topic is *kept*. Pure."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ from rivven.rules.lifting import lifted_masks
 from rivven.rules.rule import DataRule, MaskField
 
 FORMER_NAMES_MAX = 8
-"""The deletions of one topic that are remembered."""
+"""How many former names a topic remembers. Each soft delete adds one."""
 
 KEPT_PER_QUOTA = 10
-"""A tenant or namespace keeps this many times its quota of partitions, or else of topics."""
+"""A realm's soft-deleted topics may total this many times its partition quota, or else its topic quota."""
 
 CROWDED = 0.9
-"""Beyond this part of a limit on partitions, kept topics make room for new ones."""
+"""Above this fraction of a partition limit, soft-deleted topics are purged early to make room."""
 
 _SUFFIXES = ("-value", "-key")
 
@@ -71,7 +71,7 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
 def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
     deleted, topic = image.of(Topics).decide(command, image, now_ms)
     image.nodes.require_level(KEPT_TOPICS_LEVEL, "deletions with delete.topic.grace.ms")
-    # The deletions of one name keep their order, whatever the clocks of two controllers say.
+    # Deletion times of one name must increase, even if the clocks of two controllers disagree.
     deleted_ms = max([now_ms, *(at + 1 for at, _ in image.formerly(topic.name))])
     masks = _on_read(image.own_rules_covering(topic.name))
     subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
@@ -89,7 +89,8 @@ def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
 
 
 def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:
-    """Nobody could withdraw an export of a kept topic. What a mirror has inherited stays with it."""
+    """Yields the events that end a soft-deleted topic's mirroring and its exports, which nobody could
+    withdraw later. A mirror's inherited data rules stay."""
     if topic.topic_id in image.mirrors:
         yield MirrorDropped(topic.topic_id)
     if realm := realm_of(topic.name):
@@ -101,7 +102,7 @@ def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:
 
 
 def _on_read(rules: Iterable[DataRule]) -> list[DataRule]:
-    """Only these hide anything of the stored records."""
+    """Returns the masks that apply on read, the only data rules that hide parts of stored records."""
     return [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
 
 
@@ -115,7 +116,7 @@ def _digest(rule: DataRule) -> str:
 
 
 def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage) -> None:
-    """The masks of the old name, at the deletion and now, must hide no less under `name`."""
+    """Refuses a restore under `name` that would reveal more than the old name's masks, then or now."""
     owner: Image = image.realms.images.get(realm_of(name), image)
     old, new = local(kept.name), local(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
@@ -136,7 +137,7 @@ def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage)
     registry = owner.of(Subjects)
     for rule in masks:
         for suffix in _SUFFIXES:
-            # A mask takes tags and former names of fields from the subjects that are named after the topic.
+            # A mask reads tags and former field names from the subjects that are named after the topic.
             named = [each for each in _config(rule).subjects if each.endswith("-key") == (suffix == "-key")]
             had, has = (
                 {
@@ -166,7 +167,7 @@ def oldest_first(image: MetadataImage) -> list[tuple[Topic, KeptTopic]]:
 
 
 def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | None:
-    """The topic that has to give up its partitions next, and why. `kept` has the oldest first."""
+    """Returns the next soft-deleted topic to purge early, and why, or None. `kept` is oldest first."""
     realms, topics = image.realms, image.of(Topics)
     counts = Counter(realm for topic in kept for realm in _realms_of(topic))
     for topic in kept:
@@ -182,7 +183,7 @@ def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | 
             node for node, count in topics.replica_counts.items() if count > CROWDED * PARTITIONS_TOTAL_MAX
         }
         kept = [each for each in kept if full and any(full.intersection(row.replicas) for row in each.rows)]
-    # Whoever keeps most pays, so that one tenant cannot end the grace periods of the others.
+    # Purge from the tenant with the most soft-deleted partitions, so it cannot evict those of others.
     by_owner = Counter[str]()
     for topic in kept:
         by_owner[tenant_of(realm_of(topic.name))] += topic.partitions

@@ -1,7 +1,8 @@
-"""The family through which the nodes of a cluster work on their keys together. It holds no secret.
+"""The metadata family that coordinates key operations across the nodes. It holds no secret.
 
-Each member *claims* its KEKs, so that no two share one. An *order* is an operation that each of its members
-carries out on its own keys, however long it is away. The parts of an erasure stay, as its certificate.
+Each member *claims* its KEKs, so that no two share one. An *order* is an operation that each listed member
+runs on its own keys, even after a long downtime. The members' reports of an erasure are kept as its
+certificate.
 """
 
 from __future__ import annotations
@@ -24,21 +25,22 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
 
 OPEN_ORDERS_MAX = 1_000
-"""Operations on keys that wait for a node, or for a provider to destroy a key."""
+"""The limit on unfinished key operations, which wait for a node, or for a provider to destroy a key."""
 
 FINISHED_BYTES_MAX = 4 << 20
-"""The finished erasures that the metadata keeps, about a thousand. Key stores keep older ones."""
+"""The size limit of finished erasures in the metadata: about a thousand. Key stores keep older ones."""
 
 KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred"]
 
 
 def claim_of(provider: str, kek_id: str) -> str:
-    """All versions of a key in Vault or Google Cloud KMS belong to one node, whose erasures destroy them."""
+    """Returns a KEK's id without its Vault or Cloud KMS version, as a node's erasure destroys
+    all versions."""
     return kek_id.rpartition(":v")[0] if provider == "vault" else kek_id.partition("/cryptoKeyVersions/")[0]
 
 
 class MemberKeys(Struct, frozen=True):
-    """`public` are the keys that check its certificates, as id and PEM, the present one first."""
+    """A member's claimed KEKs. `public` has the (id, PEM) keys that verify its certificates, newest first."""
 
     member: int
     keks: tuple[str, ...]
@@ -46,7 +48,8 @@ class MemberKeys(Struct, frozen=True):
 
 
 class KeyOrder(Struct, frozen=True):
-    """`name` is that of the key or the topic. The leader fills in `requested_ms` and what follows."""
+    """A cluster-wide key operation on the key or topic `name`. The controller fills in `requested_ms` and the
+    fields after it."""
 
     id: str
     operation: KeyOperation
@@ -64,7 +67,7 @@ class KeyOrder(Struct, frozen=True):
 
 
 class ListedTopic(Struct, frozen=True):
-    """A topic in the certificate of a tenant, with its local name."""
+    """A topic as a tenant's erasure certificate lists it, with its local name."""
 
     namespace: str
     name: str
@@ -73,14 +76,15 @@ class ListedTopic(Struct, frozen=True):
 
 
 class TenantOrder(KeyOrder, frozen=True):
-    """Destroy all KEKs of a tenant's key, the only one in `key_names`. Its topics are deleted already."""
+    """An order to destroy all KEKs of a tenant's key, named in `key_names`. Its topics are
+    already deleted."""
 
     topics: tuple[ListedTopic, ...] = ()
     topic_count: int = 0
 
 
 class OrderPart(Struct, frozen=True):
-    """What a member has done. In an erasure that is its certificate, compressed, and may be pending."""
+    """A member's report on an order. For an erasure it has the compressed certificate, and may be pending."""
 
     order_id: str
     member: int
@@ -89,26 +93,26 @@ class OrderPart(Struct, frozen=True):
 
 
 class OrderDropped(Struct, frozen=True):
-    """A finished order is forgotten."""
+    """Event: a finished order is removed from the metadata."""
 
     order_id: str
 
 
 class ClaimKeys(Struct, frozen=True):
-    """Replace a member's claims. Reply: None, or DUPLICATE_RESOURCE."""
+    """Command: replace a member's claimed KEKs. Reply: None, or DUPLICATE_RESOURCE if a node shares one."""
 
     keys: MemberKeys
 
 
 class GiveOrder(Struct, frozen=True):
-    """An erasure deletes its topic in the same entry. Reply: the `KeyOrder`."""
+    """Command: start a key operation. An erasure deletes its topic atomically. Reply: the `KeyOrder`."""
 
     order: KeyOrder
     validate_only: bool = False
 
 
 class ReportPart(Struct, frozen=True):
-    """Reply: None."""
+    """Command: record a member's progress on an order. Reply: None."""
 
     part: OrderPart
 
@@ -128,12 +132,12 @@ class KeyOrders:
     def __init__(self) -> None:
         self.version = 0
         self.keys: dict[int, MemberKeys] = {}
-        """Former members stay, because their certificates must still be checked."""
+        """Keys by member id. Former members stay, because their certificates must remain verifiable."""
         self.orders: dict[str, KeyOrder] = {}
         self.parts: dict[str, dict[int, OrderPart]] = {}
 
     def unfinished(self, order: KeyOrder) -> list[int]:
-        """The members whose part is not complete. Some may have left the cluster."""
+        """Returns the members that have not completed the order. Some may have left the cluster."""
         parts = self.parts.get(order.id, {})
         return [member for member in order.members if member not in parts or not parts[member].complete]
 
@@ -141,7 +145,7 @@ class KeyOrders:
         return list(filter(nodes.has_member, self.unfinished(order)))
 
     def due(self, member: int) -> list[KeyOrder]:
-        """What a member still has to do, oldest first."""
+        """Returns the orders that a member has not completed, oldest first."""
         return [order for order in self.orders.values() if member in self.unfinished(order)]
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
@@ -184,7 +188,7 @@ class KeyOrders:
             renewed = () if bucket is None else remote.decide(RenewRemoteKey(bucket.topic_id), image, 0)[0]
             return (*self._dropped(finished), order, *renewed), order
         if isinstance(order, TenantOrder):
-            # Nobody knows which former member had one of the topics that were deleted earlier.
+            # Address all members ever: the holders of the tenant's deleted topics are no longer known.
             order = replace(order, members=tuple(self.keys))
             return (*self._dropped(finished), order), order
         assert order.topic_id is not None

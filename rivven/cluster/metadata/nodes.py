@@ -15,7 +15,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
 NODES_MAX = 100
-"""Every node has connections to every other, and sends heartbeats to all voters."""
+"""The limit on nodes: each connects to every other node, and sends heartbeats to all voters."""
 
 TRANSACTIONS_LEVEL = 2
 """From this level on, every node understands transactional batches and markers."""
@@ -36,26 +36,26 @@ TENANTS_LEVEL = 4
 """From this level on, every node understands tenants and namespaces."""
 
 DATA_RULES_LEVEL = 4
-"""From this level on, every node applies rules on data, and knows the permission to unmask."""
+"""From this level on, every node applies data rules, and knows the permission to unmask."""
 
 THROTTLE_LEVEL = 5
-"""From this level on, every node knows the rates of moves, and keeps to them."""
+"""From this level on, every node understands and enforces replication throttles."""
 
 TIERS_LEVEL = 6
-"""From this level on, every node knows that a log may have a remote part."""
+"""From this level on, every node understands tiered storage."""
 
 KEPT_TOPICS_LEVEL = 7
 """From this level on, every node keeps a deleted topic during its grace period."""
 
 LEVELS = (1, 7)
-"""The oldest and the newest level of the cluster that this version works in. A new kind of event or call
-raises the second, and is used only after `UpgradeCluster`."""
+"""The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
+of event or call raises the highest, and is used only after `UpgradeCluster`."""
 
 ENCRYPTED = "encryption.enabled"
 
 
 class Node(Struct, frozen=True, omit_defaults=True):
-    """One node. Until its first registration, only the first five fields say anything."""
+    """One node's metadata. Until its first registration, only the first five fields are meaningful."""
 
     node_id: int
     member: int
@@ -64,37 +64,37 @@ class Node(Struct, frozen=True, omit_defaults=True):
     It is 0 while the node waits for approval or a new disk.
     """
     fingerprint: str
-    """The key that it must show. It is empty while any key may take the place of a replaced node."""
+    """The fingerprint of the node's key. It is empty while any key may take a replaced node's place."""
     address: str
     """The address of the node's listener for peers."""
     draining: bool = False
     epoch: int = 0
-    """Rises with each registration. It is 0 before the first one of this member."""
+    """The node epoch (Kafka's broker epoch). It rises with each registration, and is 0 before the first."""
     alive: bool = False
     endpoints: dict[str, tuple[str, int]] = {}
-    """The host and port that clients are told, by the name of the listener."""
+    """The advertised host and port, by listener name."""
     admin: str = ""
     rack: str | None = None
     software: str = ""
     levels: tuple[int, int] = (1, 1)
     defaults: dict[str, str] = {}
-    """The topic defaults of its file that differ from the built-in ones."""
+    """The topic defaults in the node's configuration file that differ from the built-in ones."""
     wants_approval: bool = False
-    """While any node has this, even one that is down, new nodes need approval."""
+    """Whether the node demands approval of new nodes. One such node, even if down, makes it required."""
     default_factor: int | None = None
     beside: int | None = None
-    """The first process of its machine, if this node is a further one. Such a node never votes."""
+    """For an additional process on a machine, the node id of the first process. Such a node never votes."""
     surplus: bool = False
     """True if the node's machine was started with fewer processes, so it runs only to hand over its
     replicas."""
     throttle: int = 0
-    """Bytes a second for the moves that drain it, or 0."""
+    """The throttle, in bytes per second, of the moves that drain the node, or 0 for none."""
     bucket: str = ""
-    """The bucket and prefix of its `storage.remote`, if it has that."""
+    """The bucket and prefix of the node's `storage.remote`, or empty."""
 
     @property
     def machine(self) -> int:
-        """Nodes with the same value fail together."""
+        """The node's failure domain: the node id of the first process on its machine."""
         return self.node_id if self.beside is None else self.beside
 
     @property
@@ -103,7 +103,7 @@ class Node(Struct, frozen=True, omit_defaults=True):
 
     @property
     def pinned(self) -> bool:
-        """Whether no other key may take its place. After a recovery that holds without a member id too."""
+        """Whether the node id is bound to its key. After a recovery this holds even without a member id."""
         return bool(self.fingerprint and (self.member or self.software))
 
 
@@ -117,7 +117,7 @@ def member_of(node_id: int, incarnation: int) -> int:
 
 
 class NodeChanged(Struct, frozen=True):
-    """A node as it is after a change."""
+    """Event: a node's complete metadata after a change."""
 
     node: Node
 
@@ -129,7 +129,7 @@ class NodeRemoved(Struct, frozen=True):
 
 
 class ClusterChanged(Struct, frozen=True):
-    """`counter` is the highest number that was given out as a node epoch or an incarnation."""
+    """Event: the cluster level, and the highest number given out as a node epoch or an incarnation."""
 
     level: int
     counter: int
@@ -139,7 +139,7 @@ NodeEvent = NodeChanged | NodeRemoved | ClusterChanged
 
 
 class EnrolNode(Struct, frozen=True):
-    """A node without a place asks for one. Reply: the `Node`, whose member is 0 while it needs approval."""
+    """Command: a node asks to join. Reply: the `Node`, whose `member` is 0 while it needs approval."""
 
     node_id: int
     fingerprint: str
@@ -150,21 +150,22 @@ class EnrolNode(Struct, frozen=True):
 
 
 class AdmitNode(Struct, frozen=True):
-    """Approve a node that waits with this key. Reply: the `Node`."""
+    """Command: approve a joining node that has this key fingerprint. Reply: the `Node`."""
 
     node_id: int
     fingerprint: str
 
 
 class UpgradeCluster(Struct, frozen=True):
-    """Raise the level, by default to the newest that all nodes know. Reply: the level."""
+    """Command: raise the cluster level, by default to the highest that all nodes support. Reply:
+    the level."""
 
     level: int | None = None
     validate_only: bool = False
 
 
 class Nodes:
-    """`by_id` and the sets are replaced, never changed, so that a reader may keep them over a pause."""
+    """The metadata family of nodes. `by_id` and the sets are copy-on-write, so readers may await."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -208,11 +209,11 @@ class Nodes:
         return {self.by_id[node_id].machine for node_id in node_ids}
 
     def further(self, node_id: int) -> list[Node]:
-        """The other processes of the machine whose first process this is."""
+        """Returns the additional processes on the machine whose first process is `node_id`."""
         return [node for node in self.by_id.values() if node.beside == node_id]
 
     def require_level(self, level: int, things: str) -> None:
-        """Raises UNSUPPORTED_VERSION while a node could meet `things` that it does not understand."""
+        """Raises UNSUPPORTED_VERSION if the cluster is below `level`. `things` names the feature."""
         if not self.by_id or self.level >= level:
             return
         older = [str(key) for key, node in self.by_id.items() if node.member and node.levels[1] < level]
@@ -238,7 +239,7 @@ class Nodes:
         return self.by_id[node_id]
 
     def needed_voter(self, node_id: int, voters: set[int]) -> RivvenError | None:
-        """The refusal to remove a node, if the live voters have no majority without it."""
+        """Returns an error if removing the node would leave the live voters without a majority, else None."""
         if node_id in voters and 2 * len(voters & self.alive - {node_id}) <= len(voters):
             return InvalidRequest(
                 f"without node {node_id} the voters have no majority; drain it, or start the others"
@@ -250,7 +251,8 @@ class Nodes:
         return node is not None and node.member == member
 
     def check_encryption(self, node_id: int, encrypts: bool) -> None:
-        """Encryption is switched on node by node. Only a node that is not yet switched may be without it."""
+        """Refuses an unencrypted node in an encrypting cluster, unless a rolling switch has yet to
+        reach it."""
         old = self.by_id.get(node_id)
         if encrypts or (old is not None and old.software and not old.encrypts):
             return
@@ -262,7 +264,7 @@ class Nodes:
                 )
 
     def check_bucket(self, node: Node) -> None:
-        """A leader with another bucket would not find what the leader before it has uploaded."""
+        """Refuses a node with a different bucket: as a leader it would not find earlier leaders' uploads."""
         for other in self.by_id.values() if node.bucket else ():
             if other.alive and other.machine != node.machine and other.bucket not in ("", node.bucket):
                 raise InvalidConfig(

@@ -1,8 +1,8 @@
-"""A partition's row: where its replicas are, which of them are synced, and which one leads.
+"""The partition state: a partition's replicas, its ISR and its leader, and the transitions between states.
 
-Every member of the *synced set* has every committed record, so only a member may lead. The set shrinks below
-`min.insync.replicas` only when a copy is lost. Each function returns the next row, or the same object if
-nothing changes. Rows are stored packed and big-endian::
+Every replica in `synced` (the stored ISR) has all committed records, so only those may lead. The set shrinks
+below `min.insync.replicas` only when a replica is lost. Each function returns the next state, or the same
+object if nothing changes. States are stored packed and big-endian::
 
     index i32 | leader i32 | leader epoch i32 | partition epoch i32 | unclean epoch i32 | replicas u8
     then for each replica: node id i32 | state u8 (1 synced, 2 adding, 4 removing, 8 failed)
@@ -25,24 +25,25 @@ _REPLICA = struct.Struct(">iB")
 
 
 class PartitionRow(Struct, frozen=True, gc=False):
-    """`replicas` are in order of preference, and the other tuples keep that order."""
+    """A partition's state (`Row` on the wire). `replicas` are in order of preference, as are the other
+    tuples. `synced` is Kafka's ISR together with its eligible leader replicas."""
 
     replicas: tuple[int, ...]
     synced: tuple[int, ...]
     leader: int
     leader_epoch: int = 0
     partition_epoch: int = 0
-    """Rises with every change of the row."""
+    """Rises with every change of the partition state."""
     unclean_epoch: int = -1
     """The newest leader epoch that may have begun without some committed records."""
     adding: tuple[int, ...] = ()
     removing: tuple[int, ...] = ()
     failed: tuple[int, ...] = ()
-    """Replicas that reported a damaged copy, and have neither restarted nor caught up since."""
+    """Replicas that were reported as damaged, and have neither restarted nor caught up since."""
     throttle: int = 0
-    """Bytes a second for the replicas that are being added, or 0. It is stored beside the packed row."""
+    """The throttle in bytes per second for the replicas being added, or 0. It is not in the packed form."""
     automatic: bool = False
-    """Whether the balancer has begun this move, and so may change it. It is stored like `throttle`."""
+    """Whether the balancer began this move, and so may change it. It is not in the packed form either."""
 
     @property
     def moving(self) -> bool:
@@ -50,7 +51,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
 
     @property
     def target(self) -> tuple[int, ...]:
-        """The replicas once a reassignment has ended."""
+        """The replicas that the partition has once its reassignment is complete."""
         return without(self.replicas, self.removing)
 
     @property
@@ -58,16 +59,18 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
 
     def floor(self, min_insync: int) -> int:
-        """`min.insync.replicas` as it applies here. Replicas that are still being added do not raise it."""
+        """Returns the effective `min.insync.replicas`, capped at the replica count without those
+        being added."""
         return min(min_insync, len(self.replicas) - len(self.adding))
 
     def in_sync(self, alive: Collection[int]) -> tuple[int, ...]:
-        """Kafka's ISR. The rest of the synced set are its eligible leader replicas."""
+        """Returns Kafka's ISR: the live, healthy members of `synced`. The others are eligible leader
+        replicas."""
         return tuple(node for node in self.synced if node in alive and node not in self.failed)
 
 
 class RowRules(Struct, frozen=True):
-    """What the decisions about the rows of one topic depend on."""
+    """The inputs of ISR and leader decisions for one topic: the nodes' status, and the topic's configs."""
 
     alive: frozenset[int]
     draining: frozenset[int]
@@ -75,7 +78,7 @@ class RowRules(Struct, frozen=True):
     unclean: bool
     durable: bool
     beside: tuple[tuple[int, int], ...] = ()
-    """Each further process of a machine, with the first one."""
+    """The node id of each additional process on a machine, paired with that of the first process."""
 
 
 def without(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
@@ -83,7 +86,7 @@ def without(nodes: Iterable[int], others: Collection[int]) -> tuple[int, ...]:
 
 
 def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
-    """The next version of a row. Naming a leader, even the same one, begins a new leader epoch."""
+    """Returns the next partition state. Passing `leader`, even the same one, begins a new leader epoch."""
     if "leader" in fields:
         fields["leader_epoch"] = row.leader_epoch + 1
     replicas = fields.get("replicas", row.replicas)
@@ -98,18 +101,18 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
 
 
 def throttled(row: PartitionRow, rate: int | None) -> PartitionRow:
-    """Give a move another rate. None keeps the one that it has."""
+    """Sets the throttle of a running reassignment. A `rate` of None keeps the current one."""
     return changed(row, throttle=rate) if row.adding and rate not in (None, row.throttle) else row
 
 
 def first_row(replicas: tuple[int, ...], rules: RowRules) -> PartitionRow:
-    """All replicas of a new partition have all of its records."""
+    """Returns the state of a new partition. All replicas are in sync, because the log is empty."""
     row = settled(PartitionRow(replicas, replicas, replicas[0]), rules)
     return replace(row, leader_epoch=0, partition_epoch=0) if row.partition_epoch else row
 
 
 def settled(row: PartitionRow, rules: RowRules) -> PartitionRow:
-    """Drop dead members where enough stay, end a reassignment that is complete, and elect a leader."""
+    """Completes a finished reassignment, drops dead ISR members down to the minimum, and elects a leader."""
     if row.moving:
         row = _ended_if_complete(row, rules)
     serving = row.in_sync(rules.alive)
@@ -126,7 +129,7 @@ def settled(row: PartitionRow, rules: RowRules) -> PartitionRow:
 
 
 def elected_uncleanly(row: PartitionRow, rules: RowRules) -> PartitionRow:
-    """Let the first live replica lead with whatever it has."""
+    """Runs an unclean election: the first live replica leads, whatever records it lacks."""
     for node in without(row.replicas, row.failed):
         if node in rules.alive and not predecessors(row, node, rules):
             return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1)
@@ -136,18 +139,18 @@ def elected_uncleanly(row: PartitionRow, rules: RowRules) -> PartitionRow:
 def altered(
     row: PartitionRow, joining: Collection[int], leaving: Collection[int], rules: RowRules
 ) -> PartitionRow:
-    """Grant as much of a leader's request as is safe. The partition epoch rises in any case, which tells the
-    leader that no copy of its request can take effect later."""
+    """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
+    the leader that no retry of its request can take effect later."""
     row = changed(row, synced=(*row.synced, *joining), failed=without(row.failed, joining))
     for node in joining:
         row = _succeeded(row, node, rules)
-    # The dead leave first, or a slow replica would leave in their place.
+    # Dead replicas leave the ISR first, or a lagging one would leave in their place.
     row = settled(row, rules)
     return _shrunk(row, without(leaving, (row.leader,)), rules)
 
 
 def predecessors(row: PartitionRow, node: int, rules: RowRules) -> tuple[int, ...]:
-    """The replicas on the same machine whose copy is moving to this node."""
+    """Returns the replicas on the same machine as `node` that the reassignment replaces with it."""
     if not (row.removing and rules.beside) or node not in row.target:
         return ()
     firsts = dict(rules.beside)
@@ -155,8 +158,8 @@ def predecessors(row: PartitionRow, node: int, rules: RowRules) -> tuple[int, ..
 
 
 def _succeeded(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
-    """A copy that moves within a machine replaces the old one in the step in which it becomes synced.
-    So a machine never counts twice for `min.insync.replicas`."""
+    """Replaces the old replica as soon as a new one on the same machine joins the ISR. So a machine never
+    counts twice for `min.insync.replicas`."""
     if not (old := predecessors(row, node, rules)):
         return row
     adding = without(row.adding, (node,)) if without(old, row.adding) else row.adding
@@ -165,12 +168,12 @@ def _succeeded(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
 
 
 def restarted(row: PartitionRow, node: int, rules: RowRules, *, clean: bool) -> PartitionRow:
-    """A node has registered. Whatever it led before, it does not go on in the same leader epoch."""
+    """Returns the state after a node has registered. If that node led, a new leader epoch begins."""
     row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
     if node in row.failed:
         row = changed(row, failed=without(row.failed, (node,)))
     if not clean and not rules.durable and node in row.synced:
-        # With relaxed flushing, the crash may have taken committed records from this copy.
+        # With relaxed flushing, the crash may have lost committed records of this replica.
         if others := without(row.synced, (node,)):
             row = changed(row, synced=others)
         else:
@@ -179,21 +182,21 @@ def restarted(row: PartitionRow, node: int, rules: RowRules, *, clean: bool) -> 
 
 
 def failed(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
-    """A copy is damaged. The last one keeps its place, because an operator may repair it. The new leader
-    epoch makes the leader forget how much that copy had."""
+    """Returns the state after a replica was damaged. The last ISR member stays, as an operator may repair it.
+    The new leader epoch makes the leader forget that replica's log end offset."""
     synced = without(row.synced, (node,)) or row.synced
     return settled(changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules)
 
 
 def lost(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
-    """A node's disk is gone, so it leaves even the last place."""
+    """Returns the state after a node's disk was lost. The node leaves the ISR even as its last member."""
     return settled(changed(row, synced=without(row.synced, (node,))), rules)
 
 
 def reassigned(row: PartitionRow, target: tuple[int, ...], rules: RowRules) -> PartitionRow:
-    """Begin to move to other replicas. The old ones stay until the new ones are synced."""
+    """Starts a reassignment to `target`. The old replicas stay until the new ones are in sync."""
     original = without(row.replicas, row.adding)
-    # A replica of an earlier reassignment that is already synced may be needed, so it leaves like an old one.
+    # An in-sync replica of an earlier reassignment may be needed, so it leaves like an original one.
     removing = tuple(node for node in without(row.replicas, target) if node in original or node in row.synced)
     replicas = target + removing
     if (replicas, removing) == (row.replicas, row.removing):
@@ -232,7 +235,7 @@ def pack_rows(rows: Iterable[tuple[int, PartitionRow]]) -> bytes:
     return b"".join(parts)
 
 
-@lru_cache(1024)  # Most rows of a cluster repeat a few lists of replicas.
+@lru_cache(1024)  # Most partitions of a cluster share a few replica lists.
 def _pack_replicas(replicas: tuple[int, ...], *states: tuple[int, ...]) -> bytes:
     return b"".join(
         _REPLICA.pack(node, sum((node in nodes) << bit for bit, nodes in enumerate(states)))
@@ -247,7 +250,7 @@ def _unpack_replicas(packed: bytes) -> tuple[tuple[int, ...], ...]:
 
 
 def unpack_rows(data: bytes) -> tuple[tuple[int, PartitionRow], ...]:
-    """Raises ValueError."""
+    """Decodes the output of `pack_rows` into pairs of index and partition state. Raises ValueError."""
     rows, position = [], 0
     while position + _HEAD.size <= len(data):
         index, leader, epoch, version, unclean, count = _HEAD.unpack_from(data, position)

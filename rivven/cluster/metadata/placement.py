@@ -1,6 +1,7 @@
-"""The controller's decisions: what becomes of partitions when nodes come and go, or somebody moves them.
+"""The controller's decisions on leaders, ISRs and replicas, when nodes come and go or partitions move.
 
-This family has no state. Its events belong to `Nodes` and `Topics`, and the rules for one row are in `rows`.
+This family has no state. Its events belong to `Nodes` and `Topics`, and the transitions of a single partition
+are in `partition_state`.
 """
 
 from __future__ import annotations
@@ -35,24 +36,24 @@ RECOVERY_LEAP = 1_000_000
 
 
 class RegisterNode(Struct, frozen=True):
-    """A member begins to serve. `clean` says that it lost no unsynced records. Reply: its node epoch."""
+    """Command: register a node. `clean` is False if it may have lost unflushed records. Reply: its epoch."""
 
     node: Node
     clean: bool
 
 
 class FenceNode(Struct, frozen=True):
-    """The registration with this epoch has ended, by silence or by a planned stop. Reply: None."""
+    """Command: fence the node in this epoch, after missed heartbeats or at its shutdown. Reply: None."""
 
     node_id: int
     epoch: int
 
 
 class DrainNode(Struct, frozen=True):
-    """Move leaderships and then replicas off a node, or stop doing so. Reply: None.
+    """Command: move leaderships and then replicas off a node, or stop doing so. Reply: None.
 
-    The first process of a machine stands for all of them. `throttle` is that of `Reassign`, for all moves
-    off the node.
+    Draining a machine's first process drains all its processes. `throttle` works as in `Reassign`, for all
+    moves off the node.
     """
 
     node_id: int
@@ -61,9 +62,9 @@ class DrainNode(Struct, frozen=True):
 
 
 class ReplaceNode(Struct, frozen=True):
-    """A node that is down has lost its disk, and the next one with its id takes its place. Reply: None.
+    """Command: give up a down node's disk, so that the next node with its id replaces it. Reply: None.
 
-    It needs `force` if it has the only synced copy of a partition, which is then offline.
+    It needs `force` if the node is the only ISR member of a partition, which is then offline.
     """
 
     node_id: int
@@ -71,9 +72,9 @@ class ReplaceNode(Struct, frozen=True):
 
 
 class RemoveNode(Struct, frozen=True):
-    """Take a node out of the cluster. Reply: None.
+    """Command: remove a node from the cluster. Reply: None.
 
-    It needs `force` if it still has replicas. Their partitions then have one copy less.
+    It needs `force` if the node still has replicas. Their partitions then have one replica fewer.
     """
 
     node_id: int
@@ -81,25 +82,28 @@ class RemoveNode(Struct, frozen=True):
 
 
 class SyncedChange(Struct, frozen=True):
-    """A leader's request for one row. `joining` has the node epoch in which each replica caught up."""
+    """A leader's ISR change for one partition. `joining` has the node epoch in which each replica
+    caught up."""
 
     partition: PartitionId
     partition_epoch: int
     joining: tuple[tuple[int, int], ...] = ()
     leaving: tuple[int, ...] = ()
     successor: int = NO_LEADER
-    """The replica that should lead instead, because the leader's disk is full."""
+    """The replica to hand leadership to, because the leader's disk is full or no follower reaches it."""
 
 
 class AlterSynced(Struct, frozen=True):
-    """Change synced sets. Reply: None. Afterwards each row is newer than the request, whatever it got."""
+    """Command: change ISRs, like Kafka's AlterPartition. Reply: None. Afterwards each partition epoch is
+    higher than in the request, whether or not the change was granted."""
 
     node_id: int
     changes: tuple[SyncedChange, ...]
 
 
 class FailReplicas(Struct, frozen=True):
-    """A node cannot serve its copies of these partitions. Reply: None, or STALE_BROKER_EPOCH."""
+    """Command: a node reports its replicas of these partitions offline. Reply: None,
+    or STALE_BROKER_EPOCH."""
 
     node_id: int
     epoch: int
@@ -107,17 +111,17 @@ class FailReplicas(Struct, frozen=True):
 
 
 class ElectLeaders(Struct, frozen=True):
-    """Elect the first replicas, or any for partitions without a leader. Reply: an error or None for each."""
+    """Command: run preferred or `unclean` leader elections. Reply: an error or None for each partition."""
 
     partitions: tuple[PartitionId, ...]
     unclean: bool = False
 
 
 class Reassign(Struct, frozen=True):
-    """Move partitions to other replicas; None cancels a move. Reply: an error or None for each.
+    """Command: reassign partitions. A target of None cancels a move. Reply: an error or None for each.
 
-    `throttle` is the bytes a second that each node sends, and receives, for moves with this rate. 0 lifts it,
-    and None keeps it. Without targets it is given to all moves that are under way. Only the balancer sets
+    `throttle` is the bytes per second that each node sends, and receives, for moves with this rate. 0 removes
+    the throttle, and None keeps it. Without targets it is set on all running moves. Only the balancer sets
     `automatic`.
     """
 
@@ -128,17 +132,18 @@ class Reassign(Struct, frozen=True):
 
 
 class RecoverCluster(Struct, frozen=True):
-    """This node goes on alone. The others may join again with their keys and their copies. Reply: None."""
+    """Command: after a lost quorum, make this node the only member. The others may join again with their keys
+    and their replicas. Reply: None."""
 
     node_id: int
 
 
 class SettleRows(Struct, frozen=True):
-    """Look at all rows again, because settings have changed. Reply: None."""
+    """Command: re-evaluate the ISR and leader of all partitions, after a config change. Reply: None."""
 
 
 class Placement:
-    """A family of commands only."""
+    """A stateless metadata family: its commands produce events of `Nodes` and `Topics`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = ()
     commands: ClassVar[tuple[type, ...]] = (
@@ -171,7 +176,7 @@ class Placement:
 
 
 class _Draft:
-    """The changes of one command, on top of the image. A command changes its node before any row."""
+    """The pending changes of one command. A command must change its node before any partition state."""
 
     def __init__(self, image: Image) -> None:
         self.image = image
@@ -191,7 +196,7 @@ class _Draft:
     def change(
         self, partition: PartitionId, decide: Callable[[PartitionRow, RowRules], PartitionRow]
     ) -> RivvenError | None:
-        """Change one row, or return why not."""
+        """Applies `decide` to one partition's state. Returns the error if that is refused, else None."""
         topic_id, index = partition
         topic = self.topics.by_id.get(topic_id)
         if topic is None or not 0 <= index < len(topic.rows):
@@ -208,7 +213,7 @@ class _Draft:
     def change_all(
         self, node_id: int | None, decide: Callable[[PartitionRow, RowRules], PartitionRow]
     ) -> None:
-        """Change the rows that name a node, or all. Most rows are equal to others, and are decided once."""
+        """Applies `decide` to a node's partitions, or to all. Equal partition states are decided once."""
         decided: dict[tuple[PartitionRow, RowRules], PartitionRow] = {}
         for topic in self.topics.by_id.values():
             rules = self._rules_of(topic.configs)
@@ -219,7 +224,7 @@ class _Draft:
                         self._rows.setdefault(topic.topic_id, {})[index] = new
 
     def names_where(self, condition: Callable[[PartitionRow], bool]) -> str:
-        """The partitions that meet a condition, for a message."""
+        """Returns the names of the first partitions that meet a condition, for an error message."""
         names = [
             f"{topic.name}-{index}"
             for topic in self.topics.by_id.values()
@@ -253,7 +258,7 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     nodes.check_encryption(node.node_id, node.encrypts)
     nodes.check_bucket(node)
     check_location(draft.image, node.node_id, Location.of(node))
-    # The processes of a machine share their file, and may still count as alive from before it was changed.
+    # A machine's processes share one configuration file, and may still be registered with its old values.
     others = (other for other in nodes.by_id.values() if other.alive and other.machine != node.machine)
     _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
     draining = node.surplus or (old.draining and not old.surplus)
@@ -271,7 +276,8 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
 
 
 def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, str]) -> None:
-    """Copies of one partition must not run with different settings. A dynamic default hides the files'."""
+    """Refuses a node whose topic defaults differ from other nodes', unless a dynamic config
+    overrides them."""
     for other in others:
         for name in sorted((node.defaults.keys() | other.defaults.keys()) & TOPIC_DEFAULTS.keys()):
             own, theirs = (side.defaults.get(name, TOPIC_DEFAULTS[name]) for side in (node, other))
@@ -332,14 +338,14 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
 
     def removed(row: PartitionRow, rules: RowRules) -> PartitionRow:
-        # A partition without any copy gets an empty one, which only an unclean election makes its leader.
+        # A partition with no replica left gets an empty one, which only an unclean election makes leader.
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
         removing = row.removing if node_id in row.removing else ()
         second = [
             new for new in replicas if without(partition_state.predecessors(row, new, rules), (node_id,))
         ]
-        if second and not (adding and removing):  # The move ends, and no machine may keep two copies.
+        if second and not (adding and removing):  # The move ends: one replica per machine.
             replicas, removing = without(replicas, second), ()
         return partition_state.settled(
             partition_state.changed(row, replicas=replicas, adding=adding, removing=removing), rules

@@ -18,7 +18,7 @@ from rivven.text import is_address
 from rivven.types import QuotaEntity
 
 ENTITIES_MAX = 10_000
-"""Most entities with quotas. Each adds a line to every description of the quotas."""
+"""The limit on entities with quotas. Each adds a line to every listing of the quotas."""
 
 NAME_CHARACTERS_MAX = 256
 """The same limit as for user names and topic names."""
@@ -33,7 +33,7 @@ KEYS_OF: Mapping[tuple[str, ...], frozenset[str]] = {
     ("ip",): frozenset({"connection_creation_rate"}),
     ("topic",): frozenset({"producer_byte_rate", "consumer_byte_rate"}),
 }
-"""What can be limited, by the entity types that are named together (sorted)."""
+"""The valid quota keys for each sorted combination of entity types."""
 
 ENTITY_TYPES = frozenset(kind for kinds in KEYS_OF for kind in kinds)
 
@@ -41,7 +41,7 @@ _WHOLE = frozenset({"producer_byte_rate", "consumer_byte_rate", "connection_crea
 
 
 class QuotasChanged(Struct, frozen=True):
-    """All quotas of one entity after a change; none when it has no more."""
+    """Event: all quotas of one entity after a change. `values` is empty if none is left."""
 
     entity: QuotaEntity
     values: Mapping[str, float]
@@ -62,7 +62,7 @@ class AlterQuotas(Struct, frozen=True):
 
 
 class QuotaFamily:
-    """Implements `metadata.family.Family`."""
+    """The metadata family of client quotas. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -139,7 +139,7 @@ class QuotaFamily:
 
 
 def _check_entity(entity: QuotaEntity) -> frozenset[str]:
-    """The keys an entity can have. Raises InvalidRequest."""
+    """Validates an entity, and returns the quota keys that it may have. Raises InvalidRequest."""
     keys = KEYS_OF.get(tuple(kind for kind, _ in entity))
     if keys is None:
         raise InvalidRequest("quotas are for user, client-id, user and client-id, ip, or topic")

@@ -1,7 +1,7 @@
-"""Where the nodes and their bucket lie, and whether that suits the limits of the data (ADR 0029). Pure.
+"""Data residency: the regions of the nodes and their bucket, and whether data may be there (ADR 0029). Pure.
 
-A member of a cluster has its location in `Node.defaults`, which older versions keep without reading it.
-A single node has no such entry, so the family `KeptLocation` remembers its location.
+A cluster node has its location in `Node.defaults`, which older versions keep without reading it. A single
+node has no such entry, so the family `KeptLocation` stores its location.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _KEYS = {"region": "cluster.region", "former": "cluster.former_region", "bucket"
 
 
 class Location(Struct, frozen=True, omit_defaults=True):
-    """Both a command and an event. A region that is not known is empty, and `bucket` is None without one."""
+    """Command and event: a node's regions. An unknown region is empty. `bucket` is None without a bucket."""
 
     region: str = ""
     former: str = ""
@@ -42,7 +42,7 @@ NOWHERE = Location()
 
 
 class KeptLocation:
-    """Implements `metadata.family.Family`."""
+    """The metadata family that stores a single node's `Location`. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(Location, "location", "region"),)
     commands: ClassVar[tuple[type, ...]] = (Location,)
@@ -71,7 +71,7 @@ def locations_of(image: Image, own_id: int) -> dict[int, Location]:
 
 
 def outside(region: str | None, permitted: Sequence[str], whose: str) -> str:
-    """Why data may not be in a region, as the end of a sentence. It is empty if the data may."""
+    """Returns why data may not be in `region`, as the end of a sentence, or an empty string if it may."""
     if not permitted or region in permitted:
         return ""
     where = f"lies in {region}" if region else "lies in no known region"
@@ -79,7 +79,7 @@ def outside(region: str | None, permitted: Sequence[str], whose: str) -> str:
 
 
 def misplaced(location: Location, node_id: int, permitted: Sequence[str], whose: str) -> str:
-    """Why a node or its bucket may not hold such data. It is empty if both may."""
+    """Returns why a node or its bucket is outside the `permitted` regions, or an empty string."""
     if why := outside(location.region, permitted, whose):
         return f"node {node_id} {why}"
     if location.bucket is not None and (why := outside(location.bucket, permitted, whose)):
@@ -88,7 +88,8 @@ def misplaced(location: Location, node_id: int, permitted: Sequence[str], whose:
 
 
 def check_same_region(members: Mapping[int, Location], node_id: int, location: Location) -> None:
-    """A region is given, and corrected, node by node. Raises INCONSISTENT_CLUSTER_ID."""
+    """Raises INCONSISTENT_CLUSTER_ID if a node is not in the cluster's region. A rolling restart may set the
+    region, or correct it with `cluster.former_region`."""
     before = members[node_id].region if node_id in members else None
     known = {each.region for each in members.values()} - {""}
     if before and before == location.former:
@@ -112,7 +113,7 @@ def check_location(image: Any, node_id: int, location: Location) -> None:
 
 
 def checked_regions(asked: Iterable[str], image: Image, whose: str) -> tuple[str, ...]:
-    """The regions in their one order, if all nodes and buckets lie within them. Raises RivvenError."""
+    """Returns the regions sorted. Raises RivvenError if a node or a bucket lies outside them."""
     try:
         regions = tuple(sorted(set(map(checked_region, asked))))
     except ValueError as error:

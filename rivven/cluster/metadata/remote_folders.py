@@ -1,6 +1,7 @@
-"""The family that knows which topics have a folder in the bucket, and which folders await their sweep.
+"""The metadata family of the topics' folders in the bucket: those in use, and those awaiting deletion.
 
-A leader asks for the folder before it writes there. Only a folder that was given up here is ever deleted.
+A leader registers a folder before it writes there. Only a folder that was released here is ever swept
+(deleted).
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ SECOND_SWEEP_MS = 3600 * 1000
 
 
 class UseFolder(Struct, frozen=True):
-    """Reply: the topic's era."""
+    """Command: register a topic's folder in the bucket before writing to it. Reply: the topic's era."""
 
     topic_id: UUID
 
 
 class NoteSweep(Struct, frozen=True):
-    """A folder that was due is empty. Reply: None."""
+    """Command: report that a sweep has emptied a released folder. Reply: None."""
 
     topic_id: UUID
     era: int
 
 
 class FolderUsed(Struct, frozen=True):
-    """The era is 0 at first, and later the time at which the topic last gave up its remote data."""
+    """Event: a topic uses a folder. `era` is 0 at first, then the time when tiering was last turned off."""
 
     topic_id: UUID
     era: int
 
 
 class FolderGivenUp(Struct, frozen=True):
-    """`swept_ms` is 0 until the first sweep."""
+    """Event: a folder is released for deletion. `swept_ms` is the time of the first sweep, or 0 before it."""
 
     topic_id: UUID
     era: int
@@ -61,7 +62,7 @@ class FolderGone(Struct, frozen=True):
 
 
 class RemoteFolders:
-    """It is empty without `storage.remote`."""
+    """The metadata family of the topics' folders in the bucket. It is empty without `storage.remote`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(FolderUsed, "remote-folder", "topic_id"),
@@ -94,7 +95,8 @@ class RemoteFolders:
         return (FolderUsed(command.topic_id, 0),), 0
 
     def beside(self, events: Sequence[Any], image: Image, now_ms: int) -> Iterator[Any]:
-        """The events by which a deleted topic, or one whose tiering is turned off, gives up its folder."""
+        """Yields the events that release the folder of a topic that is deleted, or whose tiering is turned
+        off."""
         for event in events if self.eras else ():
             if not isinstance(event, TopicDeleted | TopicConfigsChanged) or event.topic_id not in self.eras:
                 continue

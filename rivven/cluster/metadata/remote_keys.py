@@ -1,13 +1,13 @@
-"""Which remote keys a topic has, and which members hold each. It has their ids, and no key (ADR 0015).
+"""Tracks which members hold each remote key of a topic. It stores key ids, never keys (ADR 0015).
 
-Three rules keep a piece from depending on a key that a tolerated loss could take:
+Three invariants keep an uploaded piece from depending on a key that a tolerated node loss could destroy:
 
-- a partition uses a key only if all its synced replicas hold it, and most of its replicas;
-- a replica joins the synced set only with every key that the whole set holds;
-- a node without a replica gives up its copy only when all replicas of the topic hold the key.
+- a partition uses a key only if its whole ISR and a majority of its replicas hold it;
+- a replica joins the ISR only with every key that the whole ISR holds;
+- a node without a replica drops its copy of a key only when all replicas of the topic hold the key.
 
 A re-encryption begins a new *round*. The id of a key begins with its round, so a node can tell a retired key
-from one that an older copy of the metadata does not know, and never drops that one.
+from one that its outdated metadata does not know yet, and never drops the latter.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def round_of(key_id: str) -> int:
 
 
 class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
-    """One topic. A single node is member 0."""
+    """One topic's remote keys, which encrypt its objects in the bucket. A single node is member 0."""
 
     topic_id: UUID
     holders: dict[str, tuple[int, ...]] = {}
@@ -42,9 +42,10 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
     oldest_round: int = 0
     """Keys of earlier rounds are retired. A re-encryption is under way while this is below `round`."""
     resealed: tuple[int, ...] = ()
-    """The partitions whose objects need no key of an earlier round, and are not plain."""
+    """The partitions that have finished the re-encryption: no object is plaintext or under an older key."""
     plain: bool = False
-    """Whether the bucket may have plain objects of the topic. Only then is a plain head believed."""
+    """Whether the topic may have unencrypted objects in the bucket. Only then is an unencrypted
+    head trusted."""
     was_plain: bool = False
 
     @property
@@ -56,14 +57,14 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         return node is not None and node.member in self.holders[key_id]
 
     def needed(self, row: PartitionRow, nodes: Nodes) -> list[str]:
-        """The keys that all synced replicas hold, and on which the partition may therefore depend."""
+        """Returns the keys that all ISR members hold, and on which the partition may therefore depend."""
         return [key for key in self.holders if all(self.held_by(key, nodes, node) for node in row.synced)]
 
     def may_join(self, row: PartitionRow, nodes: Nodes, node_id: int) -> bool:
         return all(self.held_by(key, nodes, node_id) for key in self.needed(row, nodes))
 
     def usable(self, topic: Topic, partition: int, nodes: Nodes) -> list[str]:
-        """The keys under which a partition may write, oldest first."""
+        """Returns the keys with which a partition may encrypt uploads, oldest first."""
         if not topic.rows:
             return [key for key, members in self.holders.items() if members]
         row = topic.rows[partition]
@@ -79,15 +80,15 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
         return all(self.held_by(key_id, nodes, node) for node in replicas)
 
     def within_reach(self, nodes: Nodes) -> list[str]:
-        """The keys of this round that a live node can give to others."""
+        """Returns the keys of the current round that a live node holds, and so can send to others."""
         alive = {nodes.by_id[node].member for node in nodes.alive} if nodes.by_id else {0}
         return [key for key, held in self.holders.items() if round_of(key) == self.round and alive & {*held}]
 
 
 class FormerKeks(Struct, frozen=True):
-    """Written by a restore: the KEKs of the nodes before it, each with its key name if that is known.
+    """Event of a restore: the KEKs of the original cluster's nodes, each with its key name if known.
 
-    They wrap remote keys in old uploads, and no erasure of this cluster is sure to reach them.
+    They wrap remote keys in old uploads, and an erasure in this cluster may not reach them.
     """
 
     keks: dict[str, str | None]
@@ -95,9 +96,9 @@ class FormerKeks(Struct, frozen=True):
 
 
 class HoldRemoteKey(Struct, frozen=True):
-    """A member has stored a key. Reply: None.
+    """Command: record that a member has stored a remote key. Reply: None.
 
-    One that has just `made` it gets CONCURRENT_TRANSACTIONS if another key of the round will do.
+    A member that has just `made` the key gets CONCURRENT_TRANSACTIONS if the round has another available key.
     """
 
     topic_id: UUID
@@ -107,7 +108,7 @@ class HoldRemoteKey(Struct, frozen=True):
 
 
 class ReleaseRemoteKey(Struct, frozen=True):
-    """A member has `lost` a key, or asks whether it may drop it. Reply: whether it no longer counts."""
+    """Command: a member has `lost` a remote key, or asks to drop it. Reply: whether it is no holder now."""
 
     topic_id: UUID
     key_id: str
@@ -116,19 +117,20 @@ class ReleaseRemoteKey(Struct, frozen=True):
 
 
 class AllowPlainObjects(Struct, frozen=True):
-    """It comes before a topic's first plain object. Reply: None."""
+    """Command: must be committed before a topic's first unencrypted upload. Reply: None."""
 
     topic_id: UUID
 
 
 class RenewRemoteKey(Struct, frozen=True):
-    """Begin a round, unless one is under way or the topic has nothing in the bucket. Reply: None."""
+    """Command: start a re-encryption round, unless one is running or the topic has no uploads.
+    Reply: None."""
 
     topic_id: UUID
 
 
 class PartitionResealed(Struct, frozen=True):
-    """A leader has replaced every piece that is plain or of an earlier round, and the head. Reply: None."""
+    """Command: a leader has re-encrypted a partition's pieces and head with this round's key. Reply: None."""
 
     topic_id: UUID
     partition: int
@@ -137,7 +139,7 @@ class PartitionResealed(Struct, frozen=True):
 
 
 class RemoteKeys:
-    """A topic is here from its first object in the bucket until its deletion."""
+    """The metadata family of remote keys. It has a topic from its first upload until its deletion."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(RemoteKeyState, "remote-keys", "topic_id"),

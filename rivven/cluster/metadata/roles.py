@@ -1,8 +1,7 @@
-"""Roles and bindings made while the cluster runs. Pure; implements `metadata.family.Family`.
+"""The metadata family of dynamic roles and role bindings. Pure.
 
-Built-in roles and those of the roles file are not here, but anybody can be bound to them: a binding names a
-role, wherever it is defined. Deleting a role removes its bindings, so that a name used again gives nobody a
-right.
+Built-in roles and those of the roles file are not stored here, but a binding may name a role wherever it is
+defined. Deleting a role removes its bindings, so that reusing its name grants nobody a permission.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ from rivven.core.actions import (
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 ROLES_MAX = 10_000
-"""Roles live in memory and are indexed anew when one of them changes."""
+"""The limit on dynamic roles. They live in memory, and a change reindexes all."""
 
 PERMISSIONS_MAX = 1_000
-"""Permissions of one role; one record of the journal holds them."""
+"""The limit on one role's permissions, because one journal record holds them."""
 
 BINDINGS_MAX = 100_000
-"""Members of all roles together, at about 200 bytes each."""
+"""The limit on the members of all roles together, at about 200 bytes each."""
 
 MEMBERS_PER_COMMAND_MAX = 1_000
 
@@ -40,7 +39,7 @@ DESCRIPTION_LENGTH_MAX = 1_024
 
 
 class DynamicRole(Struct, frozen=True):
-    """A role of the metadata."""
+    """A role that is stored in the metadata, as opposed to a built-in one or one in the roles file."""
 
     name: str
     permits: tuple[Permit, ...]
@@ -74,9 +73,9 @@ class RoleRevoked(Struct, frozen=True):
 
 
 class PutRole(Struct, frozen=True):
-    """Create a role, or change the one there is if `replace`. Reply: the `DynamicRole`.
+    """Create a role, or overwrite an existing one if `replace`. Reply: the `DynamicRole`.
 
-    Refused with DUPLICATE_RESOURCE when it exists, INVALID_REQUEST for invalid permissions.
+    Refused with DUPLICATE_RESOURCE when it exists, and with INVALID_REQUEST for invalid permissions.
     """
 
     role: DynamicRole
@@ -84,7 +83,7 @@ class PutRole(Struct, frozen=True):
 
 
 class DeleteRole(Struct, frozen=True):
-    """Delete a role and its bindings. Reply: the members that had it. RESOURCE_NOT_FOUND without one."""
+    """Delete a role and its bindings. Reply: its former members. RESOURCE_NOT_FOUND if it does not exist."""
 
     name: str
 
@@ -100,7 +99,7 @@ class GrantRole(Struct, frozen=True):
 
 
 class RevokeRole(Struct, frozen=True):
-    """Take a role from members. Reply: those that had it."""
+    """Revoke a role from members. Reply: the members that had it."""
 
     role: str
     members: tuple[str, ...]
@@ -154,7 +153,7 @@ class Roles:
                 yield role, member
 
     def members_of(self, role: str) -> tuple[str, ...]:
-        """Who has the role, in the order of granting."""
+        """Returns the role's members, in the order of granting."""
         return tuple(self._members.get(role, ()))
 
     def revoked_with(self, users: Iterable[str]) -> Iterator[RoleRevoked]:

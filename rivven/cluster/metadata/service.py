@@ -39,7 +39,7 @@ NULL_UUID = uuid.UUID(int=0)
 
 
 class MetadataRunner(Protocol):
-    """Drives the machine: `Runner` on a single node, and `membership.metadata_log` in a cluster."""
+    """Runs the metadata state machine: `Runner` on a single node, and `MetadataLog` in a cluster."""
 
     on_commit: list[Callable[[tuple[Any, ...]], None]]
 
@@ -53,10 +53,10 @@ class MetadataRunner(Protocol):
 
 
 class MetadataService:
-    """Belongs to the event loop.
+    """Reads and changes the metadata, on the event loop.
 
-    `broker` holds every static broker setting; `entropy(n)` gives n random bytes; `cluster_id` is what the
-    data directory's identity says (empty: a new cluster chooses one).
+    `broker` holds every static broker setting. `entropy(n)` returns n random bytes. `cluster_id` comes from
+    the data directory's identity, and is empty if a new cluster is to choose one.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class MetadataService:
         self._entropy = entropy
         self._broker = BrokerValues(node_id, broker)
         if isinstance(source, Journal):
-            # The machine's own view of settings follows its speculative image, so it is another object.
+            # The state machine gets its own `BrokerValues`, because it reads the uncommitted image.
             source = Runner(
                 lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names), source, clock, tasks
             )
@@ -84,7 +84,7 @@ class MetadataService:
         self.disk_is_full: Callable[[], bool] = lambda: False
         """Whether the disk is full, so that nothing may be created that needs more room."""
         self.realm_views: dict[str, list[Any]] | None = None
-        """By realm, each `RealmMetadata` that has listeners."""
+        """By realm: the `RealmMetadata` views that have commit listeners."""
         self._ids = range(0)
         self._reserving = asyncio.Lock()
 
@@ -102,7 +102,7 @@ class MetadataService:
 
     @property
     def image(self) -> MetadataImage:
-        """What is committed. In a cluster a snapshot replaces the object, so do not keep it."""
+        """The committed metadata image. In a cluster a snapshot replaces the object, so do not keep it."""
         return self._runner.committed.image
 
     @property
@@ -126,7 +126,7 @@ class MetadataService:
         return self._broker.static
 
     def topic_config(self, topic: Topic) -> TopicConfig:
-        """The values a topic runs with."""
+        """Returns a topic's effective config: its overrides on top of the broker's defaults."""
         return running_config(topic.configs, self.topic_defaults)
 
     def on_commit(self, listener: Callable[[tuple[Any, ...]], None]) -> None:
@@ -141,8 +141,7 @@ class MetadataService:
 
     async def submit_all(self, commands: Sequence[Any]) -> list[Any]:
         """Decide commands in order, commit them together; a failed one yields its exception instead of a
-        reply.
-        """
+        reply."""
         futures = [self._submitted(command) for command in commands]
         return await asyncio.gather(*futures, return_exceptions=True)
 
@@ -159,7 +158,7 @@ class MetadataService:
         return 0 if topic is None else topic.partitions
 
     async def create_internal_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> Topic:
-        """The broker's own topic; created with this count if missing, else returned as it is."""
+        """Returns an internal topic, and creates it with `partitions` and `configs` if it is missing."""
         topic = self.image.topics.get(name)
         if topic is None:
             command = CreateTopic(
@@ -169,7 +168,7 @@ class MetadataService:
         return topic
 
     async def create_default_topic(self, name: str) -> Topic:
-        """Create a topic with the broker's defaults, or take the one that is there (auto-creation)."""
+        """Auto-creates a topic with the broker's defaults, or returns the existing one."""
         return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
 
     async def _create_or_take(self, command: CreateTopic) -> Topic:
@@ -183,7 +182,7 @@ class MetadataService:
         return self._committed(created)
 
     def _committed(self, topic: Topic) -> Topic:
-        """A created topic as the image has it; another command may have deleted it since."""
+        """Returns the image's version of a new topic. Raises if another command has deleted it since."""
         current = self.image.topics_by_id.get(topic.topic_id)
         if current is None:
             raise UnknownTopicOrPartition("the topic was deleted")
@@ -200,7 +199,7 @@ class MetadataService:
         """A producer id that was never given out; the block it comes from is durably reserved."""
         if not self._ids:
             async with self._reserving:
-                if not self._ids:  # others may have waited for the same block
+                if not self._ids:  # Another caller may have reserved a block meanwhile.
                     first = await self.submit(ReserveProducerIds(PRODUCER_IDS_PER_BLOCK))
                     self._ids = range(first, first + PRODUCER_IDS_PER_BLOCK)
         producer_id = self._ids[0]

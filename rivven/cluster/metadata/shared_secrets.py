@@ -1,4 +1,4 @@
-"""The family of secrets that all nodes of a cluster use. It holds them only in sealed form."""
+"""The metadata family of secrets that all nodes of a cluster use. It stores them only encrypted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def secret_digest(secret: bytes) -> str:
 
 
 class SharedSecret(Struct, frozen=True):
-    """`sealed` has the secret once for each cluster secret, by its id. `digest` tells secrets apart."""
+    """Event: `sealed` has the secret encrypted under each cluster secret, by id. `digest` identifies it."""
 
     name: str
     digest: str
@@ -25,7 +25,7 @@ class SharedSecret(Struct, frozen=True):
 
 
 class ShareSecret(Struct, frozen=True):
-    """Store a secret in the place of the one with the digest `replaces`. Reply: None."""
+    """Command: store a secret, if the current one has the digest `replaces` or none exists. Reply: None."""
 
     name: str
     secret: SharedSecret

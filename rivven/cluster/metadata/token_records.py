@@ -19,10 +19,10 @@ from rivven.types import Consent, Principal
 
 @dataclass(frozen=True, slots=True)
 class HashedSecret:
-    """What is stored instead of a secret.
+    """The stored form of a token's secret.
 
-    `digest` is the keyed hash of its 32 bytes, `key_id` tells under which key; `verifiers` are those of its
-    base64, for SCRAM with ``tokenauth=true`` (KIP-48).
+    `digest` is the keyed hash of the secret's 32 bytes, under the key `key_id`. `verifiers` are the SCRAM
+    verifiers of its base64 text, for ``tokenauth=true`` (KIP-48).
     """
 
     digest: bytes = field(repr=False)
@@ -89,7 +89,7 @@ class Token(Struct, frozen=True):
         return "expired" if now_ms >= self.expires_at_ms else "active"
 
     def ended_at_ms(self) -> int:
-        """When it ceased, or will cease, to be valid."""
+        """Returns when the token ceased, or will cease, to be valid."""
         return self.expires_at_ms if self.revoked_at_ms is None else self.revoked_at_ms
 
     def secrets(self, now_ms: int) -> tuple[tuple[int, HashedSecret], ...]:
@@ -111,7 +111,7 @@ class TokenStored(Struct, frozen=True):
 
 
 class TokensUsed(Struct, frozen=True):
-    """Last uses: (token id, time, address)."""
+    """Event: the last use of some tokens, each as (token id, time, address)."""
 
     uses: tuple[tuple[str, int, str], ...]
 

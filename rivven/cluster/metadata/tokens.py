@@ -1,8 +1,8 @@
 """API tokens in the metadata: issue, renew, expire, revoke, rotate, and when each was last used.
 
-Pure. Secrets, ids and their hashes are made by whoever sends a command. Who may do what is decided before a
-command is sent, except what only the token itself can tell: renewing and expiring are for its owner and
-renewers (KIP-48). Error codes are Kafka's: 62 unknown, 63 neither owner nor renewer, 66 expired.
+Pure. The sender of a command generates secrets, ids and hashes, and authorises the caller. Only renewing and
+expiring are authorised here, because they are for the token's owner and renewers (KIP-48). The error codes
+are Kafka's: 62 unknown, 63 neither owner nor renewer, 66 expired.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from rivven.machine.timers import Timers
 from rivven.types import Consent, Principal
 
 TOKENS_MAX = 20_000
-"""All tokens live in memory, about 2 KB each; ended ones count until they are forgotten."""
+"""The limit on tokens, at about 2 KB of memory each. Invalid ones count until they are removed."""
 
 TOKENS_PER_OWNER_MAX = 500
 """Valid tokens per owner. A program that issues tokens in a loop must not use up the cluster's limit."""
@@ -41,13 +41,13 @@ ORIGIN_CHARACTERS_MAX = 2_048
 """The limit for each name in an origin. It equals the longest name that a revocation can hold."""
 
 CIDRS_MAX = 32
-"""Every address range is checked at every login with the token."""
+"""The limit on a token's address ranges. Each is checked at every login with the token."""
 
 LIFETIME_MAX_MS = 3_660 * 86_400_000
-"""Ten years, because a token that never expires is like a password that is never changed."""
+"""The maximum token lifetime is ten years: a token that never expires is like an unchanged password."""
 
 OVERLAP_MAX_MS = 30 * 86_400_000
-"""How long an old secret may live beside its successor."""
+"""How long the old secret may stay valid after a rotation, at most."""
 
 LISTED_AFTER_END_MS = 7 * 86_400_000
 """An expired or revoked token stays listed for a week, so that its owner sees why a client is refused."""
@@ -56,7 +56,7 @@ FORGOTTEN_AT_ONCE_MAX = 200
 """Invalid tokens removed each time a token is issued. Only one is added, so the total falls."""
 
 USES_MAX = 1_000
-"""Last uses in one event, so that a record stays below 100 KB."""
+"""The most token uses in one event, so that a journal record stays below 100 KB."""
 
 Events = tuple[Any, ...]
 
@@ -131,7 +131,7 @@ class RecordTokenUses(Struct, frozen=True):
 
 
 class Tokens:
-    """Implements `Family`."""
+    """The metadata family of API tokens. Implements `Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = TOKEN_CODECS
     commands: ClassVar[tuple[type, ...]] = (
@@ -146,7 +146,7 @@ class Tokens:
 
     def __init__(self) -> None:
         self.version = 0
-        """The image's version when a token last changed; a use is no change."""
+        """The image's version when a token last changed. Recording a use does not count as a change."""
         self._tokens: dict[str, Token] = {}
         self._by_digest: dict[bytes, str] = {}
         self._by_owner: dict[Principal, dict[str, None]] = {}
@@ -367,7 +367,7 @@ def _check_issue(command: IssueToken) -> None:
 
 
 def _check_origin(origin: TokenOrigin | None) -> None:
-    """An identity that no revocation could name must not leave a token behind."""
+    """Refuses an origin whose names are too long for a revocation, so its tokens could not be revoked."""
     if origin is None:
         return
     names = (origin.id, origin.issuer, origin.subject, origin.serial)

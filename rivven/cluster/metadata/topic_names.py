@@ -1,6 +1,6 @@
-"""Which topic names exist, may exist, and belong to the broker.
+"""Validates topic names, and lists the names that are reserved for the broker.
 
-Pure. Rules of Kafka's topic names (KIP-4, KAFKA-2337): they appear in metric names, where ``.`` and ``_`` are
+Pure. The rules are Kafka's (KIP-4, KAFKA-2337): topic names appear in metric names, where ``.`` and ``_`` are
 the same character.
 """
 
@@ -21,18 +21,18 @@ TRANSACTION_TOPIC = "__transaction_state"
 TRAIL_TOPIC = "__rivven_audit"
 
 COORDINATOR_TOPICS = (GROUP_TOPIC, TRANSACTION_TOPIC)
-"""The topics that are the journals of machines."""
+"""The internal topics that hold the state of the group and transaction coordinators."""
 
 RESERVED_TOPICS = frozenset(
     {GROUP_TOPIC, TRANSACTION_TOPIC, "__share_group_state", "__cluster_metadata", TRAIL_TOPIC}
 )
-"""Names that clients may not create: what they hold is the broker's."""
+"""The topic names that are reserved for the broker, and that clients may not create."""
 
 NAME_CHARACTERS_MAX = 249
 """Kafka's limit: with a partition suffix the name must fit into a 255 byte file name."""
 
 STORED_CHARACTERS_MAX = 350
-"""With the prefix of a namespace, which files do not carry: they are named by the topic's id."""
+"""The longest topic name with its namespace prefix. Files are named by topic id, so they set no limit."""
 
 _LEGAL = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
 
@@ -53,13 +53,13 @@ def name_problem(name: str) -> str | None:
 
 
 class TopicNameRule(Struct, frozen=True):
-    """What an operator demands of new topics' names beyond Kafka's rules; existing topics are not judged."""
+    """The operator's extra requirements for the names of new topics. Existing topics are not checked."""
 
     pattern: re.Pattern[str] | None = None
     characters_max: int = NAME_CHARACTERS_MAX
 
     def problem(self, name: str) -> str | None:
-        """Why `name` is not wanted, None if it is."""
+        """Returns why `name` violates these requirements, or None."""
         name = name.removeprefix(prefix_of(name))
         if len(name) > self.characters_max:
             return f"the topic name is longer than {self.characters_max} characters (validation.topic_name)"
@@ -81,5 +81,5 @@ def is_kept(stored: str) -> bool:
 
 
 def collision_key(name: str) -> str:
-    """Names with equal keys may not exist together."""
+    """Returns the name with `.` and `_` unified. Topics with equal keys may not exist together."""
     return name.replace(".", "_")

@@ -1,6 +1,6 @@
-"""All topic settings a client may name: those this broker implements, and Kafka's that are fixed here.
+"""All topic settings that a client may name: those that this broker implements, and Kafka's fixed ones.
 
-Pure. `config.topic_settings` is the table of the former. The latter are kept as they were given, since tools
+Pure. `config.topic_settings` lists the implemented settings. The fixed ones are stored as given, since tools
 compare what they read with what they wrote. An empty cleanup.policy is Kafka 4's "keep everything".
 """
 
@@ -22,7 +22,7 @@ DELETE_ON_DISABLE: Final = "remote.log.delete.on.disable"
 TIER_SETTINGS: Final = frozenset(
     {TIERED, DELETE_ON_DISABLE, "remote.log.copy.disable", "local.retention.ms", "local.retention.bytes"}
 )
-"""Nodes below cluster level 6 know only the defaults of these."""
+"""The topic settings of tiered storage. Nodes below cluster level 6 support only their defaults."""
 
 
 def _fixed(name: str, kind: SettingKind, value: SettingValue, doc: str) -> Setting:
@@ -40,7 +40,7 @@ FIXED: Final[dict[str, Setting]] = table(
         "segment.jitter.ms", SettingKind.LONG, 0, "Segments are closed at their age, not earlier by chance."
     ),
 )
-"""Kafka's topic settings that ask for nothing this broker lacks, as long as they have their default."""
+"""Kafka's topic settings that this broker accepts only with their default value."""
 
 THROTTLED_REPLICAS: Final[dict[str, Setting]] = table(
     *(
@@ -66,15 +66,15 @@ THROTTLE_RATES: Final[dict[str, Setting]] = table(
         for side, verb in (("follower", "receives"), ("leader", "sends"))
     )
 )
-"""Settings of brokers that no file can set, as in Kafka. Every leader must know those of its followers."""
+"""The throttle rates. As in Kafka they are dynamic only, so every leader knows its followers' rates."""
 
 THROTTLED_CHARACTERS_MAX: Final = 32_767
-"""Older versions of DescribeConfigs cannot carry a longer value."""
+"""The longest list of throttled replicas. Older versions of DescribeConfigs cannot carry more."""
 
 PROTECTION: Final = "deletion.protection"
 UNPROTECTED, WHILE_READ, ALWAYS = "none", "while_read", "always"
 PROTECTION_LEVEL: Final = 7
-"""From this cluster level on, every node knows `deletion.protection`, and says what its groups read."""
+"""From this cluster level on, every node knows `deletion.protection`, and reports its groups' topics."""
 
 PROTECTING: Final[dict[str, Setting]] = table(
     Setting(

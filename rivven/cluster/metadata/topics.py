@@ -56,40 +56,40 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local, prefix_of
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
-"""Most partitions one topic may have: what one node is measured to start with in five seconds."""
+"""The limit on one topic's partitions: as many as a node was measured to start with in five seconds."""
 
 PARTITIONS_TOTAL_MAX = 20_000
-"""Most partitions of the node: each costs memory (about 25 KB) and files for as long as it lives."""
+"""The limit on one node's partitions. Each costs files and about 25 KB of memory."""
 
 CLUSTER_PARTITIONS_MAX = 100_000
-"""Most partitions of a cluster: every node keeps the rows of all in memory."""
+"""The limit on a cluster's partitions. Every node keeps all partition states in memory."""
 
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""
 
 
 class KeptTopic(Struct, frozen=True, omit_defaults=True):
-    """What is known of a deleted topic during its grace period (ADR 0031)."""
+    """The details of a soft-deleted topic during its grace period (ADR 0031)."""
 
     name: str
-    """Its stored name before the deletion."""
+    """The topic's stored name before the deletion."""
     deleted_ms: int
     until_ms: int
     masks: tuple[tuple[str, str], ...] = ()
     """The name and the digest of each mask on read that covered it."""
     subjects: tuple[str, ...] = ()
-    """Those that its masks rested on."""
+    """The schema subjects that the topic's masks depended on."""
 
 
 class FormerName(Struct, frozen=True):
-    """Offsets and open transactions name topics, so they may still use this name."""
+    """A topic's name before a soft delete. Committed offsets and open transactions may still use it."""
 
     name: str
     until_ms: int
 
 
 class Topic(Struct, frozen=True):
-    """One topic. `version` changes whenever anything about it does; `configs` are its own settings only."""
+    """One topic. `version` changes with every change of it. `configs` has only its overrides."""
 
     name: str
     topic_id: UUID
@@ -98,14 +98,14 @@ class Topic(Struct, frozen=True):
     internal: bool
     version: int
     rows: tuple[PartitionRow, ...] = ()
-    """One for each partition in a cluster, and none on a single node."""
+    """The state of each partition in a cluster. Empty on a single node."""
     kept: KeptTopic | None = None
     """Set while the topic is deleted but can be restored. Its `name` is then a `kept_name`."""
     former: tuple[FormerName, ...] = ()
 
     @property
     def known_as(self) -> str:
-        """The stored name that its users know."""
+        """The topic's stored name, or its name before the deletion if it is soft-deleted."""
         return self.name if self.kept is None else self.kept.name
 
 
@@ -133,7 +133,7 @@ class TopicDeleted(Struct, frozen=True):
 
 
 class TopicRenamed(Struct, frozen=True):
-    """A topic was deleted and is kept, or was restored if `kept` is None."""
+    """Event: a topic was soft-deleted, or was restored if `kept` is None."""
 
     topic_id: UUID
     name: str
@@ -149,14 +149,14 @@ class PartitionsAdded(Struct, frozen=True):
 
 
 class TopicConfigsChanged(Struct, frozen=True):
-    """All settings a topic has of its own, after the change."""
+    """Event: all config overrides of a topic after a change."""
 
     topic_id: UUID
     configs: Mapping[str, str]
 
 
 class Placed(Struct, frozen=True):
-    """Rows of a topic by their index, after a change. The rows of new partitions come in order."""
+    """Event: the new states of a topic's partitions, by index. New partitions come in index order."""
 
     topic_id: UUID
     rows: tuple[tuple[int, PartitionRow], ...]
@@ -167,8 +167,7 @@ TopicEvent = TopicCreated | TopicDeleted | TopicRenamed | PartitionsAdded | Topi
 
 class BrokerConfigsChanged(Struct, frozen=True):
     """All dynamic broker settings of one scope after the change; scope "" is the whole cluster, else a node
-    id.
-    """
+    id."""
 
     scope: str
     configs: Mapping[str, str]
@@ -193,9 +192,9 @@ def _placed_of(document: Mapping[str, Any]) -> Placed:
 
 
 class Topics:
-    """The family of topics, with their partition counts and their own settings.
+    """The metadata family of topics, with their partitions and their config overrides.
 
-    `by_name` has the topics that clients see. `by_id` and the counts also have the kept ones.
+    `by_name` has the topics that clients see. `by_id` and the counts also include the soft-deleted ones.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
@@ -258,7 +257,7 @@ class Topics:
         self.by_name: dict[str, Topic] = {}
         self.by_id: dict[UUID, Topic] = {}
         self.kept: dict[str, dict[str, Topic]] = {}
-        """By the prefix of their namespace, and then by their `kept_name`."""
+        """The soft-deleted topics, by the prefix of their namespace and then by their `kept_name`."""
         self.by_former_name: dict[str, set[UUID]] = {}
         self._topics_view: TopicsView | None = None
         self.partition_count = 0
@@ -266,7 +265,7 @@ class Topics:
         self.first_counts: Counter[int] = Counter()
         """By node: the number of partitions whose preferred leader it is."""
         self.replicas_version = 0
-        """The version at which a partition last got other replicas."""
+        """The version at which the replica list of any partition last changed."""
         self._collisions: dict[str, str] = {}
         self._by_prefix: dict[str, dict[str, Topic]] | None = None
 
@@ -283,17 +282,17 @@ class Topics:
         return self.kept.get(prefix, {})
 
     def find(self, stored: str) -> Topic | None:
-        """A topic that clients see, or a kept one by its `kept_name`."""
+        """Returns a live topic by its stored name, or a soft-deleted one by its `kept_name`."""
         return self.by_name.get(stored) or self.kept_in(prefix_of(stored)).get(stored)
 
     def formerly(self, stored: str) -> list[tuple[int, Topic]]:
-        """The topics that have lost this name by a deletion, each with the time, the earliest first."""
+        """Returns (deletion time, topic) for the topics soft-deleted under this name, earliest first."""
         topics = (self.by_id[topic_id] for topic_id in self.by_former_name.get(stored, ()))
         found = ((each.until_ms, topic) for topic in topics for each in topic.former if each.name == stored)
         return sorted(found, key=lambda pair: pair[0])
 
     def view(self) -> TopicsView:
-        """The topics as they are now, for an answer that takes more than one turn of the loop; copied once
+        """Returns a snapshot of the topics, for a response that is built across awaits. It is copied once
         after each change."""
         if self._topics_view is None:
             by_id = self.by_id.copy()
@@ -435,7 +434,7 @@ class BrokerConfigs:
 
 
 def rules_of(image: Image, configs: Mapping[str, str]) -> RowRules:
-    """The rules for the rows of a topic with these settings of its own."""
+    """Returns the inputs of ISR and leader decisions for a topic with these config overrides."""
     config = running_config(configs, image.broker.topic_defaults(image.of(BrokerConfigs).by_scope))
     nodes, unclean = image.of(Nodes), config.unclean_leader_election_enable
     beside = tuple((key, node.beside) for key, node in nodes.by_id.items() if node.beside is not None)
@@ -443,7 +442,7 @@ def rules_of(image: Image, configs: Mapping[str, str]) -> RowRules:
 
 
 def creation(topic: Topic) -> tuple[Any, ...]:
-    """The events that make the topic as it is."""
+    """Returns the events that create the topic in its current state."""
     created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
     renamed = [TopicRenamed(topic.topic_id, topic.name, topic.former, topic.kept)] if topic.former else []
     return (created, *renamed, *_placed(topic, 0))
@@ -554,7 +553,7 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
 
 
 def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-    """An older node would ignore a throttle, and one without keys could not store an encrypted topic."""
+    """Refuses configs that a node cannot honour: throttles, deletion protection, tiering or encryption."""
     image.of(Nodes).check_throttle(any(map(configs.get, THROTTLED_REPLICAS)))
     if PROTECTION in configs:
         image.of(Nodes).require_level(PROTECTION_LEVEL, f"topics with {PROTECTION}")

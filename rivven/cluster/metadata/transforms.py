@@ -1,6 +1,6 @@
-"""The family of transforms: the deployments of the root or of one namespace, and how each fares. Pure.
+"""The metadata family of transforms: the root's or one namespace's deployments, and their status. Pure.
 
-The machine decides about rollbacks, so that all runners agree. No text in here comes from a record.
+The state machine decides rollbacks, so that all runners agree. No text in this family comes from a record.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.errors import ErrorCode, RivvenError
 
 TRANSFORMS_MAX = 200
-"""Transforms of the root, or of all namespaces of one tenant together."""
+"""The limit on transforms of the root, or of all namespaces of one tenant together."""
 
 PLACEMENT_LEVEL = 7
-"""The cluster level of a deployment's `partitioner`, `input_id` and `start_offsets`."""
+"""The cluster level that a deployment's `partitioner`, `input_id` and `start_offsets` need."""
 
 
 class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What the cluster signs. Topics have the names of their namespace."""
+    """A transform's definition, which the cluster signs for runners. Topic names are local to
+    its namespace."""
 
     name: str
     serial: int = 0
@@ -44,7 +45,7 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
     partitioner: str = "crc32"
     input_id: str = ""
     start_offsets: tuple[int, ...] = ()
-    """With `start` latest: where the partitions of the topic with `input_id` ended at the deployment."""
+    """With `start` latest: the end offsets of the topic `input_id` at the time of the deployment."""
 
     @property
     def needs_placement_level(self) -> bool:
@@ -52,18 +53,18 @@ class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Deployed(Struct, frozen=True, omit_defaults=True):
-    """A deployment, and what only the broker knows about it."""
+    """A deployment, with the state that the broker keeps about it and does not sign."""
 
     deployment: Deployment
     token_id: str
-    """The deployer's API token. The transform has no rights beyond that token's, and ends with it."""
+    """The id of the deployer's API token. The transform has only its permissions, and stops when it ends."""
     made_token: bool
-    """Whether the token was made for this deployment, and so goes with it."""
+    """Whether the token was issued for this deployment, and so is revoked with it."""
     masked: tuple[str, ...] = ()
     """Digests of the masks that the deployer could not lift at any time since the deployment."""
     committed: bool = False
     restores: int = 0
-    """After a rollback, the serial number that was copied."""
+    """After a rollback, the serial number of the deployment that was restored."""
 
 
 class Transform(Struct, frozen=True, omit_defaults=True):
@@ -77,26 +78,26 @@ class Transform(Struct, frozen=True, omit_defaults=True):
     reason: str = ""
     fallback: Deployed | None = None
     rollback: str = ""
-    """Why the current deployment has replaced a later one."""
+    """Why a rollback restored the current deployment, or empty."""
 
 
 class TransformDropped(Struct, frozen=True, omit_defaults=True):
-    """It carries the last serial number, so that the numbers still rise when all transforms are gone."""
+    """Event: a transform was deleted. `last_serial` keeps serial numbers rising even if none is left."""
 
     name: str
     last_serial: int
     crc32: bool = False
-    """Whether a later transform of this name keeps that partitioner, as it keeps the group's offsets."""
+    """Whether a later transform of this name keeps the crc32 partitioner, as it keeps the group's offsets."""
 
 
 class DeployTransform(Struct, frozen=True):
-    """Command. Reply: the `Transform` before it or None, and the one after it."""
+    """Command: deploy a transform. Reply: the previous `Transform` or None, and the new one."""
 
     deployed: Deployed
 
 
 class DeleteTransform(Struct, frozen=True):
-    """Command. Reply: the `Transform` that is gone."""
+    """Command: delete a transform. Reply: the deleted `Transform`."""
 
     name: str
 
@@ -109,11 +110,11 @@ class ReportTransform(Struct, frozen=True):
     event: str
     reason: str = ""
     may_roll_back: bool = False
-    """Whether the deployer of the fallback may still act."""
+    """Whether the deployer of the fallback deployment is still authorised, so that it may be restored."""
 
 
 class NarrowMasked(Struct, frozen=True):
-    """Command: the deployer can lift all masks but these now. Reply: None."""
+    """Command: reduce `Deployed.masked` to these masks, as the deployer can now lift others. Reply: None."""
 
     name: str
     serial: int
@@ -132,10 +133,10 @@ class Transforms:
         self.by_name: dict[str, Transform] = {}
         self._last_serial = 0
         self._dropped_crc32: dict[str, None] = {}
-        """The names of the last TRANSFORMS_MAX deleted transforms with that partitioner."""
+        """The names of the last TRANSFORMS_MAX deleted transforms that used the crc32 partitioner."""
 
     def partitioner_of(self, name: str) -> str | None:
-        """None for a new name."""
+        """Returns the partitioner of the transform with this name, even a deleted crc32 one, or None."""
         if name in self.by_name:
             return self.by_name[name].current.deployment.partitioner
         return "crc32" if name in self._dropped_crc32 else None
@@ -230,7 +231,7 @@ def module_refusal(deployed: Deployed, image: Image) -> str:
 
 
 def _last_that_worked(transform: Transform, image: Image) -> Deployed | None:
-    """A deployment that has started but seen no record counts only if none has committed."""
+    """Returns the deployment to roll back to. One that has committed records is preferred to an idle one."""
     current, back = transform.current, transform.fallback
     if module_refusal(current, image):
         return back

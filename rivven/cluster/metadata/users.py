@@ -28,26 +28,27 @@ from rivven.protocol.scram import (
 from rivven.types import Principal
 
 SALT_BYTES_MAX = 1_024
-"""Far above the 16 to 32 bytes in use; the salt travels in every login."""
+"""The longest SCRAM salt. It is far above the usual 16 to 32 bytes, and is sent at every login."""
 
 USER_CHARACTERS_MAX = 256
-"""A user name appears in every decision's cache key and in logs."""
+"""The longest user name. It appears in every authorisation cache key and in logs."""
 
 USERS_MAX = 100_000
-"""All credentials live in memory, about 1 KB per user."""
+"""The limit on users. All credentials live in memory, about 1 KB per user."""
 
 Result = dict[str, RivvenError | None]
 
 
 GROUPS_PER_USER_MAX = 100
-"""Every group is looked up in every decision about the user."""
+"""The limit on a user's groups. Each is looked up in every authorisation of the user."""
 
 GROUP_CHARACTERS_MAX = 256
-"""The same limit as for user names, because a group appears in rules, cache keys and logs."""
+"""The longest group name. Like a user name, it appears in ACLs, cache keys and logs."""
 
 
 class UserSettings(Struct, frozen=True):
-    """The settings of one user; `groups` are sorted. A super user may do everything, whatever the rules."""
+    """The settings of one user. `groups` are sorted. A super user may do everything, whatever the
+    ACLs say."""
 
     enabled: bool = True
     groups: tuple[str, ...] = ()
@@ -86,7 +87,7 @@ class AlterUser(Struct, frozen=True):
 
 
 class UserSettingsFamily:
-    """Implements `metadata.family.Family`."""
+    """The metadata family of user settings. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(
@@ -125,7 +126,7 @@ class UserSettingsFamily:
         return self._settings.get(user, DEFAULTS)
 
     def has_settings(self, user: str) -> bool:
-        """Whether the user has any that are not the defaults."""
+        """Whether the user has settings other than the defaults."""
         return user in self._settings
 
     def groups(self) -> frozenset[str]:
@@ -140,7 +141,7 @@ class UserSettingsFamily:
         if not image.of(ScramCredentials).verifiers(command.user):
             raise RivvenError(f"there is no user {command.user}", ErrorCode.RESOURCE_NOT_FOUND)
         present = self.settings(command.user)
-        for group in command.add_groups:  # one that stays may be older than a rule about names
+        for group in command.add_groups:  # Existing groups may predate the naming rules.
             check_group(group)
         groups = (set(present.groups) - set(command.remove_groups)) | set(command.add_groups)
         enabled = present.enabled if command.enabled is None else command.enabled
@@ -368,7 +369,7 @@ def _deletion(image: Image, change: ScramDeletion) -> Any:
 def _upsertion(change: ScramUpsertion) -> Any:
     mechanism = _mechanism(change.mechanism)
     _check_user(change.user)
-    # Kafka stores at most 16,384; clients accept up to a million, and passwords people choose need them.
+    # Kafka allows at most 16,384 iterations. Clients accept a million, and human-chosen passwords need more.
     if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
         raise _unacceptable(f"iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}")
     if not 0 < len(change.salt) <= SALT_BYTES_MAX:
@@ -404,7 +405,7 @@ def _unacceptable(message: str) -> RivvenError:
 
 
 class DynamicUser(Struct, frozen=True):
-    """A user of the metadata as a whole. `version` rises with every change of its credentials."""
+    """A metadata user with its settings and credentials. `version` rises with each credential change."""
 
     name: str
     enabled: bool

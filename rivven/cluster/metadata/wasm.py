@@ -1,7 +1,8 @@
-"""The family of Wasm modules: trusted vendors, the modules with their code, and revocations. Pure.
+"""The metadata family of Wasm modules: trusted vendors, the modules with their code, and revocations. Pure.
 
-Signatures are verified before a command is sent. A module's manifest comes first and reserves its room, and
-its code follows in pieces, so that no commit is large. The root also keeps the key's successions.
+Signatures are verified before a command is sent. A module's manifest comes first and reserves its space. Its
+code follows in chunks (`WasmPiece`), so that no commit is large. The root also keeps the signing key's
+rotations.
 """
 
 from __future__ import annotations
@@ -19,19 +20,20 @@ from rivven.errors import ErrorCode, RivvenError
 WASM_LEVEL = 5
 
 CODE_BYTES_MAX = 64 << 20
-"""The code of all modules of the root and of all tenants. Every node keeps it in memory."""
+"""The size limit of all modules' code, of the root and all tenants. Every node keeps it in memory."""
 
 WASM_ENTRIES_MAX = 1_000
-"""Vendors, modules and revocations of the root, or of one tenant. Revoking a module frees its own entry."""
+"""The limit on vendors, modules and revocations, of the root or one tenant. Revoking frees a
+module's entry."""
 
 SUCCESSIONS_MAX = 100
-"""The rotations that a runner can follow from the key that it has pinned."""
+"""How many rotations of the signing key are kept, so that a runner can follow them from its pinned key."""
 
 PIECE_BYTES = 512 << 10
 
 
 class WasmVendor(Struct, frozen=True):
-    """`key` is a raw public Ed25519 key."""
+    """A trusted vendor of Wasm modules. `key` is its raw Ed25519 public key."""
 
     key_id: str
     key: bytes
@@ -40,7 +42,7 @@ class WasmVendor(Struct, frozen=True):
 
 
 class WasmModule(Struct, frozen=True):
-    """`sha256` and `size` are of the code without signatures. `statement` is what the vendor has signed."""
+    """A module's manifest. `sha256` and `size` exclude signatures. `statement` is what the vendor signed."""
 
     name: str
     version: int
@@ -62,7 +64,7 @@ class WasmPiece(Struct, frozen=True):
 
 
 class WasmRevocation(Struct, frozen=True):
-    """`modules` are the ids that the code had when it was revoked."""
+    """Event: the code with this `sha256` is revoked. `modules` are the module ids that it had then."""
 
     sha256: str
     modules: tuple[str, ...]
@@ -80,7 +82,7 @@ class WasmDropped(Struct, frozen=True):
 
 
 class ChangeWasm(Struct, frozen=True):
-    """Command: make this change. Reply: None. A piece names the `sha256` of its module."""
+    """Command: commit `change`. For a chunk of code, `sha256` is its module's. Reply: None."""
 
     change: WasmVendor | WasmModule | WasmPiece | WasmRevocation | WasmSuccession | WasmDropped
     sha256: str = ""
@@ -107,7 +109,7 @@ class WasmModules:
         self.size = 0
 
     def refusal(self, name: str, version: int, sha256: str) -> str:
-        """Why this module may not run. It is empty if the module may."""
+        """Returns why this module may not run, or an empty string if it may."""
         found = self.modules.get(f"{name}/{version}")
         if sha256 in self.revoked:
             return f"the module {name}/{version} is revoked"
@@ -142,7 +144,7 @@ class WasmModules:
         entries, size = (sum(self.growth(event)[place] for event in events) for place in (0, 1))
         if entries > 0 and len(self.vendors) + len(self.modules) + len(self.revoked) >= WASM_ENTRIES_MAX:
             raise _refused(f"there can be at most {WASM_ENTRIES_MAX} vendors, modules and revocations")
-        if size > 0 and image.realms.root() is image:  # The family of realms checks the room of a namespace.
+        if size > 0 and image.realms.root() is image:  # For a namespace, `Realms` checks the limit.
             image.realms.check_code_room("", size)
         return events, None
 
@@ -166,7 +168,7 @@ class WasmModules:
         return (change,)
 
     def _is_new(self, module: WasmModule) -> bool:
-        """The same import again is no error, so that one that was cut off can be finished."""
+        """Whether an import changes anything. Repeating one is no error, so an interrupted one can finish."""
         if module.sha256 in self.revoked:
             raise _refused(f"the module is revoked: its code has the SHA-256 {module.sha256}")
         if module.vendor not in self.vendors:

@@ -1,7 +1,7 @@
-"""The family of bridges, and of the topics that are their mirrors (ADR 0029). Pure.
+"""The metadata family of bridges and their mirror topics (ADR 0029). Pure.
 
-A bridge goes from `following` or `paused` through `promoting` and `closing` to `promoted`. Only that last
-step ends its mirrors, so whoever takes over after a crash finds the step that is still to be done.
+A bridge goes from `following` or `paused` through `promoting` and `closing` to `promoted`. Only the last step
+turns its mirrors into ordinary topics, so after a crash the state shows which step is still to be done.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ GAPS_LEVEL = 7
 """From this level on, every node understands accepted gaps, checkpoints, and a source's later topic id."""
 
 BRIDGES_MAX = 100
-"""Each has connections on every node, and series of its own among the metrics."""
+"""The limit on bridges. Each has connections on every node, and its own metric series."""
 
 BRIDGE_PATTERNS_MAX = 1_000
-"""The patterns of topics and of groups that one bridge has."""
+"""The limit on one bridge's topic patterns and group patterns together."""
 
 WHOLE_TOPIC = -1
 """Stands for all partitions in `Mirror.stopped`."""
 
 GAPS_MAX = 16
-"""The newest gaps of a partition that the metadata keeps. The audit trail has all."""
+"""How many of a partition's newest gaps the metadata keeps. The audit trail has all."""
 
 TRUNCATED = "the source was truncated"
 DELETED = "the source has deleted the offsets"
@@ -47,7 +47,7 @@ COMPACTED = "the source has compacted"
 PAUSED = "the bridge was paused"
 
 GapKind = Literal["truncated", "deleted", "compacted", "unreadable", "ended"]
-"""What a partition gives up to go on after a stop. `ended` gives up all that the source still has or gets."""
+"""The cause of a gap that a stopped partition skips to resume. `ended` skips all further source records."""
 
 _GAP_KINDS: dict[str, GapKind] = {
     TRUNCATED: "truncated",
@@ -57,7 +57,7 @@ _GAP_KINDS: dict[str, GapKind] = {
     "the source's batch at offset": "unreadable",
     "the producer id at offset": "unreadable",
 }
-"""By the beginning of a stop's reason, which is all that is stored of a stop."""
+"""Gap kinds by the prefix of a stop's reason, because only the reason text is stored."""
 
 FOLLOWED_SETTINGS = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms"),
@@ -65,11 +65,11 @@ FOLLOWED_SETTINGS = (
     *("segment.bytes", "segment.ms", "max.message.bytes", "compression.type"),
     *("message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
 )
-"""They say what a topic holds. Replication, flushing, encryption and tiering are each cluster's own."""
+"""The configs that a mirror copies from its source. Replication, flush, encryption and tiering stay local."""
 
 BridgeState = Literal["following", "paused", "promoting", "closing", "promoted"]
-"""Leaders fetch while it is `following` or `promoting`. While it is `closing` they fetch nothing, and abort
-the open transactions."""
+"""A bridge's state. Leaders fetch from the source in `following` and `promoting`. In `closing` they fetch
+nothing, and abort the open transactions."""
 
 _BEFORE: dict[BridgeState, tuple[BridgeState, ...]] = {
     "following": ("following", "paused", "promoting"),
@@ -82,15 +82,16 @@ _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
 
 class Bridge(Struct, frozen=True, omit_defaults=True):
-    """Copies from the cluster `source_cluster` into `realm`, whose stored names begin with `prefix`."""
+    """A bridge that mirrors topics of `source_cluster` into `realm`, whose stored names begin
+    with `prefix`."""
 
     name: str
     bridge_id: UUID
-    """Differs from that of every other bridge, in any cluster."""
+    """An id that is unique across all bridges of all clusters."""
     address: str
     source_cluster: str
     sealed: dict[str, bytes]
-    """The properties of the source, by the digest of the secret that seals them."""
+    """The encrypted client properties for the source, by the digest of the secret that encrypts them."""
     topics: tuple[str, ...]
     groups: tuple[str, ...] = ()
     realm: str = ""
@@ -100,14 +101,14 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
     """The operator's name for the credentials."""
     state: BridgeState = "following"
     since_ms: int = 0
-    """When it got its state."""
+    """When the bridge entered its current state."""
     step: int = 0
-    """Rises with each change of the state, so that a late command changes nothing."""
+    """Rises with each change of the state, so that a stale command is refused."""
     note: str = ""
-    """Why the last promotion was refused, or what to know after one."""
+    """Why the last promotion was refused, or a notice for the operator after a promotion."""
     forced: bool = False
     deleted: bool = False
-    """The bridge goes as soon as its mirrors are closed."""
+    """True if the bridge is to be removed as soon as its mirrors are closed."""
 
     @property
     def fetches(self) -> bool:
@@ -121,7 +122,7 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
 
 
 class MirrorGap(Struct, frozen=True, omit_defaults=True):
-    """The copy passes over the offsets from `first` to below `end`. It is also the event. Reply: None."""
+    """Command and event: a mirror partition skips the offsets from `first` to below `end`. Reply: None."""
 
     topic_id: UUID
     partition: int
@@ -143,15 +144,15 @@ class MirrorGap(Struct, frozen=True, omit_defaults=True):
 
 
 class MirrorCheckpoint(Struct, frozen=True, omit_defaults=True):
-    """What the next leader of a partition cannot read from its log. It is also the event. Reply: None."""
+    """Command and event: mirror progress that a new leader cannot derive from its log. Reply: None."""
 
     topic_id: UUID
     partition: int
     end: int
     caught_up_ms: int
-    """All that the source had at this time lies below `end`."""
+    """The time at which the mirror was caught up: all that the source had then lies below `end`."""
     last_crc: int = -1
-    """That of the batch before `end`, if compaction cannot change it."""
+    """The CRC of the batch before `end`, or -1 if compaction may change that batch."""
 
 
 class Mirror(Struct, frozen=True, omit_defaults=True):
@@ -160,27 +161,28 @@ class Mirror(Struct, frozen=True, omit_defaults=True):
     topic_id: UUID
     bridge: str
     source_id: UUID
-    """It is the null id if the source has no ids of topics."""
+    """The source topic's id, or the zero UUID if the source has no topic ids."""
     stopped: dict[int, str] = {}
-    """By partition, why it is not copied any further."""
+    """By partition: the reason why mirroring has stopped."""
     starts: tuple[int, ...] = ()
-    """Where the source's partitions began when the mirror was made. Later partitions begin at 0."""
+    """The source's log start offsets when the mirror was created. Partitions added later begin at 0."""
     created_ms: int = 0
     accepted: dict[int, GapKind] = {}
-    """By partition, the gap that the operator has accepted and that the copy has not met again yet."""
+    """By partition: the kind of gap that the operator has accepted, and that mirroring has not
+    reached yet."""
     gaps: dict[int, tuple[MirrorGap, ...]] = {}
     checkpoints: dict[int, MirrorCheckpoint] = {}
 
     def copies(self, topic_id: UUID) -> bool:
-        """Whether the source's topic may be the same. Without ids on both sides, only the records tell."""
+        """Whether `topic_id` may be this mirror's source topic. True if either id is unknown."""
         return topic_id == self.source_id or not (topic_id.int and self.source_id.int)
 
     def has_ended(self, partition: int) -> bool:
-        """Whether the operator has accepted that it stays as it is. It then holds up no promotion."""
+        """Whether the operator has accepted that the partition stays stopped, so it blocks no promotion."""
         return "ended" in (self.accepted.get(partition), self.accepted.get(WHOLE_TOPIC))
 
     def start_of(self, partition: int) -> int:
-        """A partition that the source has added later begins at 0."""
+        """Returns the source partition's log start offset at the mirror's creation, or 0 if added later."""
         return self.starts[partition] if partition < len(self.starts) else 0
 
     def stop_of(self, partition: int) -> str:
@@ -192,20 +194,20 @@ class BridgeDropped(Struct, frozen=True):
 
 
 class MirrorDropped(Struct, frozen=True):
-    """The topic is deleted, or is an ordinary one from here on."""
+    """Event: a topic is no longer a mirror, because it was deleted or has become an ordinary topic."""
 
     topic_id: UUID
 
 
 class CreateBridge(Struct, frozen=True):
-    """Reply: the `Bridge`."""
+    """Command: create a bridge. Reply: the `Bridge`."""
 
     bridge: Bridge
     validate_only: bool = False
 
 
 class ChangeBridge(Struct, frozen=True):
-    """None leaves a field as it is. Reply: the `Bridge`."""
+    """Command: change a bridge. None leaves a field as it is. Reply: the `Bridge`."""
 
     name: str
     bridge_id: UUID
@@ -218,7 +220,7 @@ class ChangeBridge(Struct, frozen=True):
 
 
 class MoveBridge(Struct, frozen=True):
-    """Give a bridge another state. With `step`, it must not have moved since. Reply: the `Bridge`.
+    """Command: change a bridge's state, if its `step` still matches or is None. Reply: the `Bridge`.
 
     `following` without a `step` is the operator's `resume`, after which stopped partitions are tried again.
     """
@@ -241,7 +243,7 @@ class DeleteBridge(Struct, frozen=True):
 
 
 class StopMirror(Struct, frozen=True):
-    """Stop a partition, or `WHOLE_TOPIC`. It is also the event, which stays small. Reply: None."""
+    """Command and event: stop mirroring a partition, or `WHOLE_TOPIC`. Reply: None."""
 
     topic_id: UUID
     partition: int
@@ -249,14 +251,14 @@ class StopMirror(Struct, frozen=True):
 
 
 class AdoptSourceId(Struct, frozen=True):
-    """An upgrade of the source has given an id to a topic that had none. Reply: None."""
+    """Command: record the topic id that an upgraded source has given a mirrored topic. Reply: None."""
 
     topic_id: UUID
     source_id: UUID
 
 
 class ForMirror(Struct, frozen=True):
-    """A bridge creates or changes a mirror. The machine decides `command`, and gives its reply."""
+    """Command: wraps a topic `command` that a bridge sends for a mirror. Reply: that of `command`."""
 
     name: str
     bridge_id: UUID
@@ -266,7 +268,7 @@ class ForMirror(Struct, frozen=True):
 
 
 class Bridges:
-    """Implements `metadata.family.Family`."""
+    """The metadata family of bridges and mirrors. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Bridge, "bridge", "name"),
@@ -288,7 +290,7 @@ class Bridges:
         self.mirrors: dict[UUID, Mirror] = {}
 
     def bridge(self, name: str, bridge_id: UUID | None = None) -> Bridge:
-        """Raises RESOURCE_NOT_FOUND."""
+        """Returns the bridge with this name, and with this id if given. Raises RESOURCE_NOT_FOUND."""
         found = self.by_name.get(name)
         if found is None or bridge_id not in (None, found.bridge_id):
             raise RivvenError("there is no such bridge", ErrorCode.RESOURCE_NOT_FOUND)
@@ -337,7 +339,7 @@ class Bridges:
     def stops_matching(
         self, bridge: Bridge, patterns: tuple[str, ...], image: Image
     ) -> dict[tuple[UUID, int], str]:
-        """The reasons of the stops that a `resume` with these patterns accepts."""
+        """Returns the reasons of the stopped partitions that match `patterns`, by topic id and partition."""
         names = {topic.topic_id: name for name, topic in image.of(Topics).by_name.items()} if patterns else {}
         return {
             (mirror.topic_id, partition): reason
@@ -383,7 +385,8 @@ class Bridges:
             raise RivvenError("the bridge has changed meanwhile", ErrorCode.CONCURRENT_TRANSACTIONS)
         state, mirrors = command.state, self.mirrors_of(bridge.name)
         if bridge.state not in _BEFORE[state]:
-            if state == bridge.state or state in ("promoting", "closing"):  # It is there, or further.
+            # Already in that state, or past it.
+            if state == bridge.state or state in ("promoting", "closing"):
                 return (), bridge
             raise RivvenError(f"the bridge is {bridge.state}", ErrorCode.POLICY_VIOLATION)
         moved = replace(_moved(bridge, state, now_ms), note=command.note)
@@ -398,7 +401,7 @@ class Bridges:
         return (*events, BridgeDropped(bridge.name) if moved.deleted else moved), moved
 
     def beside(self, asked: Any, events: tuple[Any, ...], image: Image, now_ms: int) -> tuple[Any, ...]:
-        """The events of any decision, with what follows for bridges. Raises RivvenError."""
+        """Returns a command's `events` plus their consequences for bridges. Raises RivvenError to refuse."""
         command = asked.command if isinstance(asked, ForMirror) else asked
         if isinstance(asked, ForMirror):
             _check_running(self.bridge(asked.name, asked.bridge_id))
@@ -446,7 +449,7 @@ class Bridges:
                 del self.mirrors[topic_id]
 
     def _change(self, event: StopMirror | MirrorGap | MirrorCheckpoint, **fields: Any) -> None:
-        """The leader has tried the partition again, so an accepted gap is used up or was not needed."""
+        """Updates a mirror, and clears the partition's accepted gap, which the leader's retry has used up."""
         mirror = self.mirrors[event.topic_id]
         kept = {
             key: kind for key, kind in mirror.accepted.items() if key != event.partition or kind == "ended"
@@ -463,7 +466,7 @@ def gap_kind(reason: str) -> GapKind:
 
 @lru_cache(2 * BRIDGES_MAX)
 def _matcher(patterns: tuple[str, ...]) -> re.Pattern[str]:
-    """Only `*` is special, because the name of a group may hold any other character."""
+    """Compiles glob patterns. Only `*` is special, because a group id may contain any other character."""
     return re.compile("|".join(translate(re.sub(r"[?[]", r"[\g<0>]", each)) for each in patterns))
 
 
@@ -472,7 +475,7 @@ def _moved(bridge: Bridge, state: BridgeState, now_ms: int) -> Bridge:
 
 
 def _followed_in(command: Any, events: tuple[Any, ...], before: Mapping[str, str]) -> str:
-    """What a user's command would change although the bridge keeps it as at the source."""
+    """Returns what a user's command would change of the properties that a mirror copies from its source."""
     if isinstance(command, CreatePartitions):
         return "partitions"
     after = next((event.configs for event in events if isinstance(event, TopicConfigsChanged)), before)

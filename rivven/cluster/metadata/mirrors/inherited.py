@@ -1,7 +1,7 @@
-"""The family of what mirrors have inherited from their sources: rules on data, and regions (ADR 0029). Pure.
+"""The metadata family of the data rules and regions that mirrors inherit from their sources (ADR 0029). Pure.
 
-Only a bridge changes an entry, so nobody here can lift a source's mask from its mirror. When the mirror
-becomes an ordinary topic, its rules become ordinary rules in the same decision.
+Only a bridge changes an entry, so no local user can remove a source's mask from its mirror. When the mirror
+becomes an ordinary topic, its inherited data rules become ordinary ones in the same commit.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from rivven.protocol.namespaces import tenant_of
 from rivven.rules.rule import DataRule
 
 INHERITED_BYTES_MAX = 16 << 20
-"""What all mirrors of the root, or of one tenant, have inherited. A rule counts once for each topic."""
+"""The size limit of the inherited data rules of the root, or of one tenant. Each counts once per topic."""
 
 
 class Inherited(Struct, frozen=True, omit_defaults=True):
-    """Both a command and an event. An entry that holds nothing is dropped."""
+    """Command and event: the policy that one mirror inherits from its source. An empty entry is dropped."""
 
     topic_id: UUID
     realm: str = ""
     stamp: str = ""
-    """Names the source's terms. It is empty unless all of them are in force here."""
+    """Identifies the source's policy. It is empty unless the whole policy is enforced here."""
     rules: tuple[DataRule, ...] = ()
     subjects: tuple[str, ...] = ()
-    """Those that the rules need."""
+    """The schema subjects that the inherited data rules need."""
     regions: tuple[str, ...] = ()
 
 
 class Inheritances:
-    """Implements `metadata.family.Family`."""
+    """The metadata family of inherited policies. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(Inherited, "inherited", "topic_id"),)
     commands: ClassVar[tuple[type, ...]] = (Inherited,)
@@ -84,13 +84,14 @@ def _size(entry: Inherited) -> int:
 
 
 def joined(own: tuple[DataRule, ...], inherited: Iterable[DataRule]) -> tuple[DataRule, ...]:
-    """The rules of a topic. A mask that is in both would otherwise make tokens of tokens."""
+    """Merges a topic's own and inherited data rules. A duplicate mask would tokenise values twice."""
     same = [(rule.name, rule.config) for rule in own]
     return (*own, *(rule for rule in inherited if (rule.name, rule.config) not in same))
 
 
 def adoption(own: DataRules, entries: Iterable[Inherited], now_ms: int) -> RulesRevision | None:
-    """The revision that has the inherited rules too. Raises InvalidRequest if they do not fit."""
+    """Returns a revision of `own` that adds the inherited data rules, or None if nothing changes. Raises
+    InvalidRequest if they exceed the limits."""
     rules = {rule.name: rule for rule in own.rules}
     for rule in (rule for entry in entries for rule in entry.rules):
         names = (rule.name if number == 1 else f"{rule.name[:90]}-{number}" for number in count(1))

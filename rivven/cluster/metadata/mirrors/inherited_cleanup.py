@@ -1,4 +1,4 @@
-"""Ends the inheritance of a mirror that is deleted or becomes an ordinary topic. Pure."""
+"""Cleans up the inherited policy of a mirror that is deleted or becomes an ordinary topic. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from rivven.protocol.namespaces import local
 
 
 def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int) -> Iterator[Any]:
-    """The events that follow from those of a decision."""
+    """Yields the events that drop or adopt the inherited data rules of the mirrors that `events` end."""
     if not (entries := image.inherited):
         return
     deleted = {event.topic_id for event in events if isinstance(event, TopicDeleted)}
@@ -35,7 +35,7 @@ def ended_inheritances(events: Sequence[Any], image: MetadataImage, now_ms: int)
         try:
             revision = adoption((image.realms.images[realm] if realm else image).of(DataRules), freed, now_ms)
         except InvalidRequest:
-            continue  # The rules do not fit, so they stay with their topics.
+            continue  # The data rules exceed the realm's limits, so they stay inherited.
         if revision is not None:
             yield RealmEvent(realm, revision) if realm else revision
         yield from (Inherited(entry.topic_id) for entry in freed)

@@ -1,7 +1,7 @@
-"""The target's own rules on write, as they hold for a mirror (ADR 0029). Pure.
+"""How the target cluster's own write-time data rules apply to a mirror (ADR 0029). Pure.
 
-A mirror stores each batch unchanged and at its offsets, so it can neither mask a record nor leave one out.
-It waits at the first batch that these rules would change or refuse.
+A mirror stores each batch unchanged and at its offsets, so it can neither mask a record nor leave one out. It
+waits at the first batch that these data rules would change or refuse.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def changes_records(rule: DataRule) -> bool:
 
 
 def can_hold_up(rule: DataRule) -> bool:
-    """Masks on read, and rules that only warn, never make a mirror wait."""
+    """Whether a data rule can block a mirror. Masks on read and data rules that only warn cannot."""
     config = rule.config
     if isinstance(config, DetectPii):
         return any(action.type != "warn" for action in config.actions)
@@ -36,11 +36,11 @@ def can_hold_up(rule: DataRule) -> bool:
 
 
 def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Iterator[DataRule]:
-    """The rules on write among `own`, in the form in which a mirror's batches must pass them unchanged.
+    """Yields the write-time data rules of `own`, in the form that a mirror's batches must pass unchanged.
 
-    The source has applied a rule that both sides have, but not to its older records. So such a rule is
-    checked again, except where its own result would fail: a token, a part of a text, or a masked record
-    under `Validate`.
+    The source has applied a data rule that both sides have, but not to its older records. So it is checked
+    again, except where its own output would fail the check: a token, a partial text, or a masked record under
+    `Validate`.
     """
     theirs = [(rule.name, rule.config) for rule in inherited]
     masks = [rule.config for rule in inherited if changes_records(rule)]
@@ -61,7 +61,7 @@ def checked_rules(own: Sequence[DataRule], inherited: Sequence[DataRule]) -> Ite
 
 
 def mirror_warnings(image: MetadataImage, realm: str, rules: Sequence[DataRule]) -> Iterator[tuple[str, str]]:
-    """What new rules of a namespace, or of the root, mean for its bridges. Each warning has its topic."""
+    """Yields (topic, warning) for each mirror of a realm that the new data rules could block or miss."""
     bridges, strict = image.of(Bridges), [rule for rule in rules if can_hold_up(rule)]
     cover, named = TopicCover(strict), {name for rule in strict for name in rule.topics if "*" not in name}
     for bridge in list(bridges.by_name.values()):

@@ -1,6 +1,6 @@
-"""Ends the marks of the things that a decision removes, whoever has asked for that. Pure.
+"""Removes the ownership labels of the resources that a command deletes, whoever sent it. Pure.
 
-The names of marks are a format: `rivven_cli/applying` spells them the same way.
+The names of ownership labels are a stored format: `rivven_cli/applying` builds them the same way.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from rivven.types import AclBinding
 
 
 def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
-    """Further events. They go before `events`, which may drop the realm that keeps a mark."""
+    """Yields the events that remove ownership labels. They go before `events`, which may drop their realm."""
     realms, by_realm = image.realms, dict[str, list[Any]]()
     for event in events:
         if isinstance(event, RealmEvent):
@@ -62,7 +62,7 @@ def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
 
 
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
-    """The kind and the name of all that these events of one realm remove."""
+    """Yields the kind and the name of each resource that these events of one realm delete."""
     yield from (("user", user) for user in deleted_users(image, events))
     for event in events:
         match event:

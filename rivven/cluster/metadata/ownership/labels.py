@@ -1,7 +1,8 @@
-"""The family of marks, which say what each named set of `rivven apply` has made. Pure.
+"""The metadata family of ownership labels (`Mark` in names): which set of `rivven apply` created what. Pure.
 
-A mark is named `KIND:REALM:NAME`, and is kept in the realm of the login that applied. It ends in the same
-step as its thing (`mark_endings`), so a thing that somebody makes again under that name belongs to no set.
+A label is named `KIND:REALM:NAME`, and is kept in the realm of the login that applied. It is removed in the
+same commit as its resource (see `cleanup`), so a resource that is created again under that name belongs to no
+set.
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ from rivven.errors import ErrorCode, RivvenError
 MARKS_LEVEL = 5
 
 MARKS_MAX = 50_000
-"""Marks of all sets of the root, or of one tenant with its namespaces."""
+"""The limit on ownership labels of the root, or of one tenant with its namespaces."""
 
 MARKS_PER_STEP_MAX = 1_000
 
 MarkState = Literal["claimed", "made", "dropped"]
-"""A thing is claimed before it is created. Only what is known to be made may be pruned."""
+"""An ownership label's state. A resource is `claimed` before its creation. Only `made` ones are pruned."""
 
 
 class SetMarked(Struct, frozen=True):
-    """Marks of one set have changed. A revision of 0 leaves that of the set as it is."""
+    """Event: ownership labels of one set have changed. A `revision` of 0 leaves the set's revision as is."""
 
     set: str
     revision: int
@@ -36,10 +37,10 @@ class SetMarked(Struct, frozen=True):
 
 
 class MarkStep(Struct, frozen=True):
-    """Command: the next step of an apply. Reply: the revision of the set.
+    """Command: change ownership labels for the next step of `rivven apply`. Reply: the set's new revision.
 
-    It is refused if another apply has made a step since the revision `after`, or if the set has not made all
-    things in `held`. Marks of other sets stay, and only a claim can become `made`.
+    It is refused if the set's revision is no longer `after`, or if the set has not created every resource in
+    `held`. The labels of other sets stay, and only a `claimed` label can become `made`.
     """
 
     set: str
@@ -55,9 +56,9 @@ class Marks:
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, tuple[str, MarkState]] = {}
-        """The set and the state of each mark."""
+        """By label name: the owning set and the label's state."""
         self.revisions: dict[str, int] = {}
-        """A set exists while it has a mark."""
+        """The revision of each set. A set exists while it has an ownership label."""
         self._counts = Counter[str]()
 
     def decide(self, command: MarkStep, image: Image, now_ms: int) -> Decided:

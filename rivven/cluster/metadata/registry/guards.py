@@ -1,4 +1,4 @@
-"""Refuses the permanent deletion of schema versions that a rule on data rests on. Pure."""
+"""Refuses the permanent deletion of schema versions that a data rule depends on. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from rivven.protocol.namespaces import local, realm_of
 from rivven.rules.rule import DataRule, MaskField
 
 SEARCHED_CHARACTERS_MAX = 2 << 20
-"""The schemas of a larger subject are not searched, and count as naming every field and tag."""
+"""The most schema text that is searched per subject. A larger one counts as having every field and tag."""
 
 _WORD = re.compile(r"\w+")
 _AVRO_NAMES = re.compile(r'"name"\s*:\s*("[\w.]*")|"aliases"\s*:\s*\[([\w.\s",]*)')
@@ -32,7 +32,8 @@ _PROTOBUF_FIELD = re.compile(r'//[^\n]*|/\*.*?(?:\*/|\Z)|"[^"\n]*"|\b(\w+)\s*=\s
 def check_no_rule_needs(
     registry: SubjectIndex, subject: str, going: Collection[SubjectVersion], image: Any
 ) -> None:
-    """Masks need every schema that a stored record may have. Tags and names add up over all versions."""
+    """Raises RegistryRefusal if a data rule needs the versions in `going`. Masks need every schema that a
+    stored record may have, and collect tags and field names from all versions."""
     topic, own, realms = topic_of_subject(subject), image.of(DataRules), image.realms
     covering = list(own.covering(topic)) if topic != subject and not split_subject(subject)[0] else []
     covering += [
@@ -57,7 +58,7 @@ def check_no_rule_needs(
 
 
 def _kept_with(subject: str, image: Any) -> str:
-    """A deleted topic that can be restored, and whose masks would then need the subject."""
+    """Returns the name of a soft-deleted topic whose masks need the subject, or an empty string."""
     realms, root = image.realms, image.realms.root()
     for prefix, topics in root.of(Topics).kept.items():
         for topic in topics.values() if realms.images.get(realm_of(prefix), root) is image else ():
@@ -69,10 +70,11 @@ def _kept_with(subject: str, image: Any) -> str:
 def _mask_resting_on(
     registry: SubjectIndex, subject: str, going: set[SubjectVersion], rules: Sequence[DataRule]
 ) -> str:
-    """A mask also reads the subjects of any schema that a record names, as under RecordNameStrategy.
+    """Returns the name of a mask that may depend on the versions in `going`, or an empty string.
 
-    The controller parses no schema, so it searches the texts for the mask's tags and field names. Records
-    whose own schema goes are withheld, so only the schemas that stay can lose a mask.
+    A mask also reads the subjects of any schema that a record names, as under RecordNameStrategy. The
+    controller parses no schema, so it searches the texts for the mask's tags and field names. Records whose
+    own schema is deleted are withheld, so only the remaining schemas can lose a mask.
     """
     masks = [(rule.name, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
     schemas = {each.id: registry.schema_of(each) for each in registry.versions(subject)} if masks else {}
@@ -94,7 +96,8 @@ def _mask_resting_on(
 
 
 def _declared(schema: StoredSchema) -> set[tuple[str, str]]:
-    """Names with their Protobuf numbers. A name in a comment, a `doc` or `reserved` selects no field."""
+    """Returns the declared field names with their Protobuf numbers, without comments, `doc`
+    and `reserved`."""
     if schema.type == "PROTOBUF":
         return {(name, number) for name, number in _PROTOBUF_FIELD.findall(schema.text) if name}
     found = _AVRO_NAMES.findall(schema.text) if schema.type == "AVRO" else []

@@ -1,4 +1,4 @@
-"""The state of one schema registry, and the ways to look into it. Pure."""
+"""The state of one schema registry, with its indexes and queries. Pure."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ RETIRED_IDS_MAX = 10_000
 """Permanently deleted ids that a registry remembers, so that no import gives them to another schema."""
 
 _ENTRY_BYTES = 512
-"""What an entry costs beside its texts, with its places in the indexes."""
+"""The estimated memory of a registry entry and its index entries, without its texts."""
 
 _RETIRED_BYTES = 128
 
 _UNDER_ALL = ":.__GLOBAL:"
-"""Confluent's name for the settings that hold where no others do."""
+"""Confluent's global context, whose settings apply when no other scope has any."""
 
 SchemaKey = tuple[str, int]
 """A context and an id, or a subject and a version."""
 
 
 class SubjectIndex:
-    """`version` rises with every change, and `size` is what all entries count towards the bounds."""
+    """One registry's state. `version` rises with every change. `size` is the bytes counted against limits."""
 
     def __init__(self) -> None:
         self.version = self.size = 0
@@ -49,18 +49,20 @@ class SubjectIndex:
         self.retired: dict[SchemaKey, SchemaRetired] = {}
         self._schemas: dict[SchemaKey, StoredSchema] = {}
         self._links: dict[tuple[Any, ...], dict[SchemaKey, None]] = {}
-        """The schemas of a GUID or digest, the versions of a schema, and the referrers of a version."""
+        """Secondary indexes: schemas by GUID or digest, versions by schema, and referring schemas
+        by version."""
 
     def by_id(self, schema_id: int, context: str = "") -> StoredSchema | None:
         return self._schemas.get((context, schema_id))
 
     def digests(self) -> Iterator[tuple[int, str]]:
-        """The ids of the default context, also the retired ones, each with the digest of its schema."""
+        """Yields (id, digest) for each schema of the default context, including permanently deleted ones."""
         every: dict[SchemaKey, SchemaRetired | StoredSchema] = {**self.retired, **self._schemas}
         return ((each.id, each.digest) for each in every.values() if not each.context)
 
     def by_guid(self, guid: bytes) -> StoredSchema | None:
-        """Several contexts may have it, each under its own id. That of the default context comes first."""
+        """Returns the schema with this GUID. If several contexts have it, the default context's
+        is preferred."""
         return next(iter(self.with_guid(guid)), None)
 
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
@@ -81,14 +83,14 @@ class SubjectIndex:
         return [self.subjects[subject][number] for subject, number in sorted(keys)]
 
     def versions(self, subject: str) -> list[SubjectVersion]:
-        """The oldest comes first, and the soft-deleted ones are included."""
+        """Returns a subject's versions, oldest first, including the soft-deleted ones."""
         return [version for _, version in sorted(self.subjects.get(subject, {}).items())]
 
     def live(self, subject: str) -> list[SubjectVersion]:
         return [version for version in self.versions(subject) if not version.deleted]
 
     def ids_of(self, subject: str) -> frozenset[int]:
-        """The ids of all its versions, also of the soft-deleted ones."""
+        """Returns the schema ids of a subject's versions, including the soft-deleted ones."""
         return frozenset(version.id for version in self.subjects.get(subject, {}).values())
 
     def schema_of(self, version: SubjectVersion) -> StoredSchema:
@@ -100,7 +102,7 @@ class SubjectIndex:
     def needs(
         self, context: str, references: Iterable[SchemaReference]
     ) -> Iterator[tuple[str, SubjectVersion]]:
-        """Each version that the references lead to, with its name there. Dependencies come first."""
+        """Yields (reference name, version) for all transitive references, dependencies first."""
         seen: set[tuple[str, SubjectVersion]] = set()
         stack: list[tuple[Any, str, Iterator[SchemaReference]]] = [(None, context, iter(references))]
         while stack:
@@ -114,14 +116,15 @@ class SubjectIndex:
                 stack.append(((reference.name, found), schema.context, iter(schema.references)))
 
     def source(self, schema: StoredSchema) -> SchemaSource:
-        """A schema with all that it refers to. Of two references with one name, the first counts."""
+        """Returns a schema's text with all that it references. Of two references with one name, the first
+        wins."""
         texts: dict[str, str] = {}
         for name, version in self.needs(schema.context, schema.references):
             texts.setdefault(name, self.schema_of(version).text)
         return SchemaSource(schema.type, schema.text, tuple(texts.items()))
 
     def find(self, subject: str, number: int, *, deleted: bool = False) -> SubjectVersion:
-        """A version, or with -1 the latest. Raises RegistryRefusal."""
+        """Returns a subject's version `number`, or the latest for -1. Raises RegistryRefusal."""
         versions = self.versions(subject) if deleted else self.live(subject)
         if not versions:
             raise RegistryRefusal(40401, f"Subject '{subject}' not found.")
@@ -134,12 +137,12 @@ class SubjectIndex:
         return self.settings.get(scope) or SubjectSettings(scope)
 
     def _inherited(self, scope: str) -> list[SubjectSettings]:
-        """The settings of everything, of the context, and of the subject. The last one counts most."""
+        """Returns the global, context and subject settings of a scope. Later ones override earlier ones."""
         scopes = _UNDER_ALL, "", in_context(split_subject(scope)[0], ""), scope
         return [self.own(each) for each in (scopes[:1] if scope == _UNDER_ALL else scopes)]
 
     def config(self, scope: str) -> dict[str, Any]:
-        """The settings in force."""
+        """Returns the effective config of a scope, with inherited settings."""
         config = {"compatibilityLevel": "BACKWARD"}
         for settings in self._inherited(scope):
             config.pop("alias", None)
@@ -151,13 +154,13 @@ class SubjectIndex:
         return READONLY_OVERRIDE if READONLY_OVERRIDE in modes else modes[-1] if modes else READWRITE
 
     def revision(self, subject: str, references: Iterable[SchemaReference]) -> str:
-        """Differs after any change that bears on a new version. It is the same on all nodes."""
+        """Returns a digest of all state that affects a new version of the subject. All nodes get the same."""
         targets = [self.referenced(split_subject(subject)[0], reference) for reference in references]
         state = self.versions(subject), self._inherited(subject), targets
         return sha256(ascii(state).encode()).hexdigest()
 
     def growth(self, event: Any) -> int:
-        """What an event that is not yet applied adds to `size`."""
+        """Returns the bytes that applying `event` would add to `size`."""
         match event:
             case StoredSchema(context=context):
                 return _size(event) + (0 if context in self.last_ids else _ENTRY_BYTES)

@@ -18,7 +18,7 @@ READWRITE, READONLY, READONLY_OVERRIDE, IMPORT = MODES = (
 
 
 class RegistryRefusal(Exception):
-    """`code` is the `error_code` of the registry's interface. Its first three digits are the HTTP status."""
+    """A schema registry error. `code` is the REST API's `error_code`, and begins with the HTTP status."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -26,7 +26,7 @@ class RegistryRefusal(Exception):
 
 
 class SchemaReference(Struct, frozen=True):
-    """A `subject` without a context is in the context of the schema that refers to it."""
+    """A reference to another schema. A `subject` without a context is in the referring schema's context."""
 
     name: str
     subject: str
@@ -34,13 +34,13 @@ class SchemaReference(Struct, frozen=True):
 
 
 class StoredSchema(Struct, frozen=True, omit_defaults=True):
-    """It never changes, and exists while a version uses it. `metadata` and `rule_set` are JSON, or empty."""
+    """An immutable schema, stored while a version uses it. `metadata` and `rule_set` are JSON, or empty."""
 
     context: str
     id: int
     guid: UUID
     digest: str
-    """The SHA-256 of its identity, which includes all that it refers to."""
+    """The SHA-256 that identifies the schema, including all the schemas that it references."""
     type: str
     text: str
     references: tuple[SchemaReference, ...] = ()
@@ -62,7 +62,7 @@ class VersionRemoved(Struct, frozen=True):
 
 
 class SchemaRetired(Struct, frozen=True):
-    """The last version of a schema is gone. An import may give its id only to the same schema."""
+    """Event: a schema's last version was permanently deleted. Only the same schema may reuse its id."""
 
     context: str
     id: int
@@ -70,14 +70,14 @@ class SchemaRetired(Struct, frozen=True):
 
 
 class ContextCounted(Struct, frozen=True):
-    """The highest id of a context. Snapshots carry it, because that schema may be gone."""
+    """Event: a context's highest schema id. Snapshots carry it, because that schema may be deleted."""
 
     context: str
     id: int
 
 
 class SubjectSettings(Struct, frozen=True, omit_defaults=True):
-    """`scope` is a subject, a context as ``:.name:``, or empty for all. `config` is JSON, or empty."""
+    """A scope's config (JSON, or empty) and mode. `scope` is a subject, a context ``:.name:``, or empty."""
 
     scope: str
     config: str = ""
@@ -85,7 +85,8 @@ class SubjectSettings(Struct, frozen=True, omit_defaults=True):
 
 
 class RegisterSchema(Struct, frozen=True):
-    """`revision` is the `Subjects.revision` that was compared. Reply: the `SubjectVersion`.
+    """Command: register a schema, if `Subjects.revision` still equals `revision`. Reply: the
+    `SubjectVersion`.
 
     The schema's id is -1, and `version` is 0, unless the caller has chosen them.
     """
@@ -97,15 +98,15 @@ class RegisterSchema(Struct, frozen=True):
 
 
 class CopySchemas(Struct, frozen=True):
-    """A bridge gives versions the ids that they have at its source, and keeps `ids` for the schemas with
-    these digests. Reply: 0 and None."""
+    """Command: a bridge imports `versions` with their source's schema ids, and reserves the (id, digest)
+    pairs in `ids`. Reply: 0 and None."""
 
     versions: tuple[tuple[SubjectVersion, StoredSchema], ...] = ()
     ids: tuple[tuple[int, str], ...] = ()
 
 
 class DeleteVersions(Struct, frozen=True):
-    """Delete one version, the latest (-1), or all (None). Reply: their numbers."""
+    """Command: delete a subject's version, the latest (-1), or all (None). Reply: the version numbers."""
 
     subject: str
     version: int | None
@@ -113,14 +114,14 @@ class DeleteVersions(Struct, frozen=True):
 
 
 class ConfigureSubject(Struct, frozen=True):
-    """Add the members of a JSON object to a scope's own, or remove all with None. Reply: those before."""
+    """Command: merge a JSON object into a scope's config, or clear it with None. Reply: the old config."""
 
     scope: str
     changes: str | None
 
 
 class SetSubjectMode(Struct, frozen=True):
-    """The empty mode removes the scope's own. Reply: the one before."""
+    """Command: set a scope's mode, or clear it with an empty `mode`. Reply: the old mode."""
 
     scope: str
     mode: str
@@ -128,7 +129,7 @@ class SetSubjectMode(Struct, frozen=True):
 
 
 def split_subject(subject: str) -> tuple[str, str]:
-    """The context of a subject, and its name there."""
+    """Splits a qualified subject into its context and its name within that context."""
     if not subject.startswith(":."):
         return "", subject
     context, _, name = subject[1:].partition(":")
@@ -136,14 +137,14 @@ def split_subject(subject: str) -> tuple[str, str]:
 
 
 def in_context(context: str, subject: str) -> str:
-    """The one spelling of a subject. It is in `context` unless it names its own."""
+    """Returns the canonical name of a subject, which is in `context` unless it names its own context."""
     if subject.startswith(":."):
         context, subject = split_subject(subject)
     return f":{context or '.'}:{subject}" if context or subject.startswith(":.") else subject
 
 
 def topic_of_subject(subject: str) -> str:
-    """The topic whose rights a subject has."""
+    """Returns the topic whose permissions govern a subject: its name without `-key` or `-value`."""
     name = split_subject(subject)[1]
     topic, _, part = name.rpartition("-")
     return topic if topic and part in ("key", "value") else name

@@ -1,7 +1,7 @@
-"""The family of the schema registry (ADR 0025). The root and each namespace have one. Pure.
+"""The metadata family of the schema registry (ADR 0025). The root and each namespace have one. Pure.
 
-It parses nothing: the sender of a schema has compared it, and names the revision that it saw. Every reply is
-0 and the value, or the registry's error code and a message, so that a refusal can cross to another node.
+It parses no schema: the sender checks compatibility, and names the revision that it checked against. Every
+reply is (0, value) or (registry error code, message), so that a refusal can be forwarded to another node.
 """
 
 from __future__ import annotations
@@ -41,22 +41,22 @@ SUBJECTS_LEVEL = 4
 """From this level on, every node understands the schema registry."""
 
 REGISTRY_BYTES_MAX = 64 << 20
-"""The schemas, versions and settings of the root and of all tenants together."""
+"""The size limit of all schemas, versions and settings, of the root and all tenants together."""
 
 SUBJECT_VERSIONS_MAX = 5_000
-"""The versions of one subject, with the soft-deleted ones. Their deletion has to fit into one entry."""
+"""The limit on a subject's versions, with soft-deleted ones. Deleting all must fit into one log entry."""
 
 NUMBER_MAX = 2**31 - 1
-"""The highest id and version. A record's prefix has four bytes for the id."""
+"""The highest schema id and version number. The wire format has four bytes for the id."""
 
 REVISION_MOVED = 40901
-"""The subject has changed since it was compared, so the sender starts again."""
+"""The error code for a subject that changed after its compatibility check. The sender then retries."""
 
 _DIGEST_LENGTH = 64
 
 
 class Subjects(SubjectIndex):
-    """Implements `metadata.family.Family`."""
+    """The metadata family of one schema registry. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(StoredSchema, "schema", "id"),
@@ -89,7 +89,7 @@ class Subjects(SubjectIndex):
                 events, reply = self._set_mode(command)
         except RegistryRefusal as refusal:
             return (), (refusal.code, refusal.message)
-        if image.realms.root() is image:  # The family of realms checks the room of a namespace.
+        if image.realms.root() is image:  # For a namespace, `Realms` checks the size limit.
             image.realms.check_schema_room("", sum(map(self.growth, events)))
         return events, (0, reply)
 
@@ -98,7 +98,7 @@ class Subjects(SubjectIndex):
             raise RegistryRefusal(42205, f"Subject {scope or 'null'} is in read-only mode")
 
     def check_mode(self, subject: str, *, with_id: bool) -> None:
-        """Raises RegistryRefusal unless the subject's mode takes a new version, with or without its id."""
+        """Raises RegistryRefusal unless the subject's mode allows a new version. A given id needs IMPORT."""
         self.check_writable(subject)
         if with_id != (self.mode(subject) == IMPORT):
             needed = "import" if with_id else "read-write"
@@ -129,7 +129,7 @@ class Subjects(SubjectIndex):
         return (*new, made, *removed), made
 
     def _numbered(self, schema: StoredSchema) -> StoredSchema:
-        """The schema with its id. That is the given one, the one that it has already, or the next."""
+        """Returns the schema with its id: the imported one, that of an identical schema, or the next free."""
         context = schema.context
         if schema.id >= 0:
             holder = self.by_id(schema.id, context) or self.retired.get((context, schema.id))
@@ -146,7 +146,8 @@ class Subjects(SubjectIndex):
         return schema
 
     def copied(self, command: CopySchemas) -> tuple[Any, ...]:
-        """The events for what is lacking. Raises POLICY_VIOLATION if an id means another schema."""
+        """Returns the events that add the missing versions and ids. Raises POLICY_VIOLATION on an id
+        conflict."""
         events: list[Any] = []
         for version, schema in command.versions:
             self._check_copy(version, schema)
@@ -164,7 +165,7 @@ class Subjects(SubjectIndex):
         return tuple(events)
 
     def _check_copy(self, version: SubjectVersion, schema: StoredSchema) -> None:
-        """The source is foreign, and this registry relies on what a registration checks."""
+        """Validates a version from a bridge's source, which is untrusted, as a registration would be."""
         versions = self.subjects.get(version.subject, {})
         if (
             (split_subject(version.subject)[0], version.id) != (schema.context, schema.id)
@@ -199,7 +200,7 @@ class Subjects(SubjectIndex):
         events = self._removals(chosen) if permanent else [replace(v, deleted=True) for v in chosen]
         left = self.versions(subject) if permanent else self.live(subject)
         if subject in self.settings and going.issuperset(left):
-            # An import copies soft-deleted versions too, and goes on after them.
+            # Keep the IMPORT mode: an import copies soft-deleted versions too, and then continues.
             importing = not permanent and self.own(subject).mode == IMPORT
             events.append(SubjectSettings(subject, mode=IMPORT if importing else ""))
         return tuple(events), [version.version for version in chosen]

@@ -1,4 +1,4 @@
-"""What the events of a realm add to its counts, and the bounds that hold for a whole tenant. Pure."""
+"""Counts the resources that a realm's events add, and defines the limits for a whole tenant. Pure."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from rivven.cluster.metadata.wasm import (
 )
 
 SHARINGS_MAX = 10_000
-"""The exports and imports of all namespaces of a tenant together."""
+"""The limit on the exports and imports of all namespaces of a tenant together."""
 
 SCHEMA_BYTES = "schema_bytes"
 CODE_BYTES, _WASM_ENTRIES = "bytes of modules", "vendors, modules and revocations of modules"
@@ -69,7 +69,7 @@ BOUNDS: Mapping[str, int] = {
     CODE_BYTES: CODE_BYTES_MAX,
     _WASM_ENTRIES: WASM_ENTRIES_MAX,
 }
-"""A tenant gets as much as the root. Otherwise it could fill every node's memory by adding namespaces."""
+"""The root's limits also apply per tenant, or a tenant could exhaust memory by adding namespaces."""
 
 
 def added_by(events: Iterable[Any], image: Image) -> Counter[str]:

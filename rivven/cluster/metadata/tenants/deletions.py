@@ -1,8 +1,8 @@
-"""The family of tenants and namespaces that are ending, with the progress of each. Pure.
+"""The metadata family of tenant and namespace deletions (`Ending` on the wire), with their progress. Pure.
 
     begun (`erasing`) -> topics deleted -> keys destroyed (an erasure only) -> coordinators cleared -> dropped
 
-Every command may be repeated, and any node may send it. An ending therefore outlives a crash or a controller.
+Every command is idempotent, and any node may send it. So a deletion survives crashes and controller changes.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import local, realm_of
 
 TOPICS_LISTED_MAX = 5_000
-"""Topics that a tenant's certificate names, about 2 MB at most. Further ones are counted."""
+"""The most topics that a tenant's erasure certificate lists, about 2 MB. Further ones are only counted."""
 
 DELETIONS_AT_ONCE = 200
 
 
 class Ending(Struct, frozen=True):
-    """`order` is set if the tenant's key is destroyed, and its id is that of the certificate."""
+    """Event: a realm's deletion has begun. For an erasure, `order` is set and has the certificate's id."""
 
     realm: str
     number: int
@@ -47,7 +47,7 @@ class Ending(Struct, frozen=True):
 
 
 class ShardsCleared(Struct, frozen=True):
-    """These partitions of a coordinator's topic hold nothing of the realm with this number."""
+    """Event: these partitions of a coordinator's topic no longer hold state of the realm with this number."""
 
     number: int
     topic: str
@@ -59,7 +59,8 @@ class EndingDone(Struct, frozen=True):
 
 
 class BeginEnding(Struct, frozen=True):
-    """With a `certificate_id` it is an erasure. Reply: the `Ending`, also if it had begun before."""
+    """Command: begin to delete a realm, or with a `certificate_id` to erase it. Reply: the `Ending`, even if
+    the deletion had begun before."""
 
     realm: str
     number: int
@@ -68,25 +69,26 @@ class BeginEnding(Struct, frozen=True):
 
 
 class DeleteSomeTopics(Struct, frozen=True):
-    """Delete some topics and settings of groups. After the last, order a cluster's erasure. Reply: None."""
+    """Command: delete the next batch of a realm's topics and group configs. After the last batch, it orders a
+    cluster's key erasure. Reply: None."""
 
     number: int
 
 
 class ReportShards(Struct, frozen=True):
-    """Reply: None."""
+    """Command: record which coordinator partitions are cleared of a realm's state. Reply: None."""
 
     cleared: ShardsCleared
 
 
 class FinishEnding(Struct, frozen=True):
-    """Drop the realm. The sender has seen the certificate, if there is to be one. Reply: None."""
+    """Command: drop a deleted realm. For an erasure, the sender has seen the certificate. Reply: None."""
 
     number: int
 
 
 class Endings:
-    """Implements `metadata.family.Family`. Endings go by the number of their realm."""
+    """The metadata family of realm deletions (`Ending` on the wire) in progress, by the realm's number."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Ending, "ending", "realm"),
@@ -136,7 +138,7 @@ class Endings:
         realms = image.of(Realms)
         if (found := realms.find(ending.realm)) is not None and found.number == number:
             events = realms.decide(DropRealm(ending.realm, number), image, now_ms)[0]
-        return (*events, EndingDone(number)), None  # A namespace may have gone with its tenant.
+        return (*events, EndingDone(number)), None  # A namespace may have been dropped with its tenant.
 
     def _begin(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:
         realms, name, number = image.of(Realms), command.realm, command.number
@@ -173,7 +175,7 @@ class Endings:
 
 
 def audit_topic_of(image: Image, tenant: str) -> str | None:
-    """The stored name of a tenant's audit topic. None if there is no such tenant, or if it is ending."""
+    """Returns the stored name of a tenant's audit topic, or None if the tenant is gone or being deleted."""
     realms = image.of(Realms)
     if realms.state_of(tenant) in (None, "erasing"):
         return None
@@ -207,7 +209,7 @@ def _order(tenant: Tenant, ending: Ending, command: BeginEnding, image: Image, n
         topic_count=len(topics),
     )
     if image.of(Nodes).by_id:
-        image.of(KeyOrders).give(order, image)  # What the cluster would refuse later is refused now.
+        image.of(KeyOrders).give(order, image)  # Dry run, so that the erasure is not refused halfway.
     return order
 
 

@@ -1,6 +1,6 @@
 """The family of a tenant's identity providers, and of the generation of the key that signs its tokens. Pure.
 
-It holds no key: `identity/tenant_keys` derives them from the generations.
+It holds no key: `features/tenants/signing_keys` derives them from the generations.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from rivven.config.name_prefixes import prefixes_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 TENANT_ISSUERS_MAX = 16
-"""Identity providers of one tenant. Each is a task that fetches keys on every node that uses it."""
+"""The limit on a tenant's identity providers. Each needs a key-fetching task on every node that uses it."""
 
 ISSUER_BYTES_MAX = 32_768
-"""The settings of one provider as JSON, with its authorities and the roles of its groups."""
+"""The size limit of one provider's settings as JSON, including its CA certificates and group roles."""
 
 
 class IdpIssuer(Struct, frozen=True, omit_defaults=True):
-    """The settings of `config.oidc.OidcIssuerConfig`, with the authorities as text in place of a file.
+    """A tenant's identity provider: the settings of `config.oidc.OidcIssuerConfig`, with the CA as PEM text.
 
-    `revision` differs after every change and is the same on all nodes, so that a token can name it.
+    `revision` changes with every change and is the same on all nodes, so that a token can name it.
     """
 
     issuer: str
@@ -49,7 +49,7 @@ class IdpIssuerDeleted(Struct, frozen=True):
 
 
 class SigningGenerations(Struct, frozen=True):
-    """The key of `current` signs. Keys from `oldest` up to the one after `current` verify."""
+    """A tenant's signing key generations: `current` signs, and `oldest` to `current` + 1 verify."""
 
     current: int = 1
     oldest: int = 0
@@ -102,7 +102,7 @@ class IdpIssuers:
     def _put(self, issuer: IdpIssuer, now_ms: int) -> Decided:
         before = self.by_name.get(issuer.issuer)
         if before is not None and before == structs.replace(issuer, revision=before.revision):
-            return (), before  # A program that applies its settings again ends no session.
+            return (), before  # Reapplying the same settings must not end sessions.
         if len(json.encode(issuer)) > ISSUER_BYTES_MAX:
             raise InvalidRequest(f"the settings of an issuer take at most {ISSUER_BYTES_MAX} bytes")
         together = (self.by_name | {issuer.issuer: issuer}).values()
@@ -117,7 +117,7 @@ class IdpIssuers:
         }
         if problem := prefixes_problem(users, "prefix") or prefixes_problem(groups, "group_prefix"):
             raise InvalidRequest(problem)
-        # The time keeps an issuer that is deleted and added again from reviving its old tokens.
+        # A time-based revision keeps old tokens invalid when an issuer is deleted and added again.
         stored = structs.replace(issuer, revision=max(now_ms, before.revision + 1 if before else 0))
         return (stored,), stored
 

@@ -1,4 +1,4 @@
-"""Binds a tenant's topics to its key, and keeps everybody else from that key. Pure."""
+"""Forces a tenant's topics to use its encryption key, and refuses that key to all other topics. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from rivven.protocol.namespaces import realm_of, tenant_of
 
 
 def with_tenant_key(command: Any, image: MetadataImage) -> Any:
-    """The command as it is to be decided. Raises RivvenError if it uses a key that has another owner."""
+    """Returns the command with its tenant's encryption configs. Raises RivvenError for another
+    owner's key."""
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
         taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:

@@ -1,4 +1,4 @@
-"""The quotas of tenants and namespaces as people write them. Pure."""
+"""Parses the quota values of tenants and namespaces, including byte sizes with units. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ _IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "c
 
 
 def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
-    """Raises InvalidRequest for a value that is no amount. The machine judges names and ranges."""
+    """Parses quota values, and raises InvalidRequest for a malformed one. `Realms` checks names
+    and ranges."""
     changes = []
     for name, value in given.items():
         try:

@@ -59,19 +59,19 @@ NESTED: tuple[type[Family], ...] = (
     Marks,
     WasmModules,
 )
-"""The families that every realm has of its own, in the order of a snapshot."""
+"""The metadata families of which every realm has its own instance, in snapshot order."""
 
 FAMILY_OF_NESTED = {command: family for family in NESTED for command in family.commands}
 
 TENANTS_MAX = 1_000
 NAMESPACES_MAX = 10_000
-"""The namespaces of all tenants together."""
+"""The limit on the namespaces of all tenants together."""
 
 NAME_CHARACTERS_MAX = 30
-"""`prod--acme` has to fit into the 63 characters of a label in a host name."""
+"""The longest tenant or namespace name: `prod--acme` must fit into a DNS label of 63 characters."""
 
 NETWORKS_MAX = 100
-"""Every login of the tenant is compared with each of them."""
+"""The limit on a tenant's allowed networks. Every login is compared with each of them."""
 
 KEY_CHARACTERS_MAX = 256
 DEFAULT_NAMESPACE = "default"
@@ -94,17 +94,17 @@ QUOTAS: Mapping[str, Literal["count", "sum", "rate"]] = {
     "request_percentage": "rate",
     "controller_mutation_rate": "rate",
 }
-"""The metadata machine decides the counts. Sums and rates are measured by the nodes."""
+"""The quotas of realms, by type. The metadata enforces counts, and the nodes measure sums and rates."""
 
 TENANT_QUOTAS = frozenset({"namespaces", "users"})
-"""A namespace has neither of these, so it takes no quota on them."""
+"""The quotas that only a tenant can have, because a namespace has no namespaces or users."""
 
 State = Literal["active", "suspended", "erasing"]
 QuotaChanges = tuple[tuple[str, float | None], ...]
-"""The value None removes a quota."""
+"""Pairs of quota name and value. The value None removes the quota."""
 
 _SLOWEST_RATE = 0.000_001
-"""Nodes divide by their shares of a rate, which must not round to zero."""
+"""The lowest rate quota. Nodes divide by their share of a rate, which must not round to zero."""
 
 _INTERNAL = "internal topics"
 KEPT_PARTITIONS = "partitions of kept topics"
@@ -112,14 +112,14 @@ _NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
 
 
 class Invitation(Struct, frozen=True):
-    """What is stored of the token that lets a tenant make its first administrator."""
+    """The digest and expiry of the token with which a tenant creates its first administrator."""
 
     digest: str
     expires_at_ms: int
 
 
 class Tenant(Struct, frozen=True, omit_defaults=True):
-    """`number` is never given to another realm. No `networks` means that clients may come from anywhere."""
+    """A tenant. `number` is never reused for another realm. Empty `networks` allow clients from anywhere."""
 
     name: str
     number: int = 0
@@ -131,11 +131,11 @@ class Tenant(Struct, frozen=True, omit_defaults=True):
     invitation: Invitation | None = None
     display_name: str = ""
     regions: tuple[str, ...] = ()
-    """Where its data may be. It is empty if that is anywhere."""
+    """The regions in which the tenant's data may be stored. Empty means anywhere."""
 
 
 class Namespace(Struct, frozen=True, omit_defaults=True):
-    """`name` is the whole name, as `acme/prod`. While `erasing` is set, nothing is created in it."""
+    """A namespace. `name` includes the tenant, as `acme/prod`. While `erasing`, nothing is created in it."""
 
     name: str
     number: int = 0
@@ -145,33 +145,33 @@ class Namespace(Struct, frozen=True, omit_defaults=True):
 
     @property
     def prefix(self) -> str:
-        """What its stored names begin with."""
+        """The prefix of the stored names of the namespace's topics and groups."""
         return prefix_for(self.name, self.number)
 
 
 class RealmEvent(Struct, frozen=True):
-    """An event of a family in `NESTED`. A `Tenant` and a `Namespace` are events too: each as it is now."""
+    """Wraps a realm's event of a family in `NESTED`. `Tenant` and `Namespace` are events themselves."""
 
     realm: str
     event: Any
 
 
 class RealmDropped(Struct, frozen=True):
-    """A realm is gone with its image. A tenant goes after its namespaces."""
+    """Event: a realm and its image are removed. A tenant is removed after its namespaces."""
 
     realm: str
 
 
 class RealmsCounted(Struct, frozen=True):
-    """The highest number given out. Snapshots carry it, because that realm may be gone."""
+    """Event: the highest realm number given out. Snapshots carry it, because that realm may be deleted."""
 
     number: int
 
 
 class CreateTenant(Struct, frozen=True):
-    """Create a tenant and its namespace `default`, and decide `first` in the tenant's realm, all or nothing.
+    """Create a tenant and its namespace `default`, and run the commands `first` in its realm, atomically.
 
-    The machine gives the number. Reply: the `Tenant`.
+    The state machine assigns the tenant's number. Reply: the `Tenant`.
     """
 
     tenant: Tenant
@@ -179,9 +179,9 @@ class CreateTenant(Struct, frozen=True):
 
 
 class SetUpTenant(Struct, frozen=True):
-    """Decide `commands` in a tenant's realm, all or nothing, and end its invitation. Reply: the `Tenant`.
+    """Run `commands` in a tenant's realm atomically, and use up its invitation. Reply: the `Tenant`.
 
-    With `invitation`, that has to be the digest of the tenant's invitation.
+    If `invitation` is given, it must equal the digest of the tenant's invitation.
     """
 
     name: str
@@ -192,9 +192,9 @@ class SetUpTenant(Struct, frozen=True):
 
 
 class ChangeTenant(Struct, frozen=True):
-    """None leaves a field as it is, and 0 days remove `key_rotation_days`. Reply: the `Tenant`.
+    """Change a tenant. None leaves a field as it is, and 0 removes `key_rotation_days`. Reply: the `Tenant`.
 
-    The state `erasing` is final. With `number`, a tenant that was made again is left alone.
+    The state `erasing` is final. With `number`, a re-created tenant of the same name is not changed.
     """
 
     name: str
@@ -209,7 +209,7 @@ class ChangeTenant(Struct, frozen=True):
 
 
 class CreateNamespace(Struct, frozen=True):
-    """`tenant_number` keeps it from a tenant that was made again. Reply: the `Namespace`."""
+    """Create a namespace. `tenant_number` guards against a re-created tenant. Reply: the `Namespace`."""
 
     name: str
     quotas: QuotaChanges = ()
@@ -218,7 +218,7 @@ class CreateNamespace(Struct, frozen=True):
 
 
 class ChangeNamespace(Struct, frozen=True):
-    """`erasing` is final. Reply: the `Namespace`."""
+    """Change a namespace. Setting `erasing` cannot be undone. Reply: the `Namespace`."""
 
     name: str
     quotas: QuotaChanges = ()
@@ -235,7 +235,7 @@ class DropRealm(Struct, frozen=True):
 
 
 class InRealm(Struct, frozen=True):
-    """A command of a family in `NESTED`, with that family's reply. It cannot reach a realm made again."""
+    """Wraps a realm's command of a family in `NESTED`. `number` guards against a re-created realm."""
 
     realm: str
     number: int
@@ -243,10 +243,10 @@ class InRealm(Struct, frozen=True):
 
 
 class ChangeRules(Struct, frozen=True):
-    """Commands about roles, each in another realm, all or nothing. Reply: None.
+    """Run role commands atomically, each in a different realm. Reply: None.
 
-    `version` is the `Realms.rules_version` of `realm` on which the sender's right was checked. If the rules
-    have changed since, it is refused with CONCURRENT_TRANSACTIONS.
+    `version` is the `Realms.rules_version` of `realm` against which the sender was authorised. If roles or
+    ACLs have changed since, the command is refused with CONCURRENT_TRANSACTIONS.
     """
 
     realm: str
@@ -260,9 +260,9 @@ class RealmImage(Image):
     def __init__(self, root: Any) -> None:
         super().__init__(NESTED, root.broker, root.topic_names)
         self.root = weakref.ref(root)
-        """A cycle would keep a replaced image for ever, because full collections skip lasting objects."""
+        """A weak reference: a cycle would leak a replaced image, because the GC skips long-lived objects."""
         self.has_changed = False
-        """Most namespaces never get an event, and a snapshot skips them."""
+        """Whether the realm ever got an event. Most namespaces never do, and a snapshot skips them."""
 
     @property
     def _root(self) -> Any:
@@ -274,12 +274,13 @@ class RealmImage(Image):
         return super().of(family) if family in self._families else self._root.of(family)
 
     def apply_at(self, event: Any, version: int) -> None:
-        """The versions are those of the root, so that a realm which is made again repeats none."""
+        """Applies an event under the root's `version`, so that a re-created realm repeats no version."""
         self.version, self.has_changed = version, True
         self._family_of_event[type(event)].apply(event, version)
 
     def __getattr__(self, name: str) -> Any:
-        """The shortcuts of `MetadataImage`. They are listed, so that none gives the root's users or rules."""
+        """Provides `MetadataImage`'s shortcuts from an allowlist, so none exposes the root's users
+        or ACLs."""
         if name in _SHARED:
             return getattr(self._root, name)
         if name in ("scram_verifier", "scram_users"):
@@ -329,7 +330,8 @@ def _wrapped(document: dict[str, Any]) -> RealmEvent:
 
 
 class Realms:
-    """Implements `metadata.family.Family`. Its `version` changes with every event of every realm."""
+    """The metadata family of tenants and namespaces. Its `version` changes with every event of
+    every realm."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Tenant, "tenant", "name"),
@@ -346,16 +348,16 @@ class Realms:
     def __init__(self) -> None:
         self.version = 0
         self.layout_version = 0
-        """The version at which a `Tenant` or a `Namespace` last came, changed or went."""
+        """The version at which a `Tenant` or a `Namespace` was last created, changed or removed."""
         self.last_number = 0
-        """It is above 0 once there has been a tenant, even if all are gone."""
+        """The highest realm number given out. It stays above 0 even after all tenants are deleted."""
         self.tenants: dict[str, Tenant] = {}
         self.namespaces: dict[str, Namespace] = {}
         self.images: dict[str, RealmImage] = {}
         self.root: Callable[[], Any] = lambda: None
-        """Gives the image that holds this family. That image sets it."""
+        """Returns the root image that holds this family. That image sets this attribute."""
         self.entries = 0
-        """The sum of all counts of all realms, without the bytes of schemas."""
+        """The sum of all resource counts of all realms, without the bytes of schemas and Wasm modules."""
         self._schema_bytes = 0
         self._code_bytes = 0
         self._names_in: dict[str, dict[str, None]] = {}
@@ -367,14 +369,14 @@ class Realms:
         return self.tenants.get(realm) or self.namespaces.get(realm)
 
     def tenant(self, name: str, number: int | None = None) -> Tenant:
-        """Raises RESOURCE_NOT_FOUND."""
+        """Returns the tenant with this name, and with this number if given. Raises RESOURCE_NOT_FOUND."""
         found = self.tenants.get(name)
         if found is None or number not in (None, found.number):
             raise RivvenError("there is no such tenant", ErrorCode.RESOURCE_NOT_FOUND)
         return found
 
     def namespace(self, name: str, number: int | None = None) -> Namespace:
-        """Raises RESOURCE_NOT_FOUND."""
+        """Returns the namespace with this name, and with this number if given. Raises RESOURCE_NOT_FOUND."""
         found = self.namespaces.get(name)
         if found is None or number not in (None, found.number):
             raise RivvenError("there is no such namespace", ErrorCode.RESOURCE_NOT_FOUND)
@@ -384,18 +386,18 @@ class Realms:
         return [self.namespaces[name] for name in self._names_in.get(tenant, ())]
 
     def state_of(self, realm: str) -> State | None:
-        """The state of a realm, which for a namespace includes its tenant's. None if there is none."""
+        """Returns a realm's state, or None if it does not exist. A namespace inherits its tenant's state."""
         found = self.find(realm)
         if isinstance(found, Namespace):
             return "erasing" if found.erasing else self.tenants[tenant_of(realm)].state
         return None if found is None else found.state
 
     def held(self, realm: str, quota: str) -> int:
-        """What a realm has of a quota that is a count. A tenant's figure includes its namespaces."""
+        """Returns a realm's usage of a count quota. A tenant's usage includes its namespaces."""
         return len(self._names_in.get(realm, ())) if quota == "namespaces" else self._held[realm, quota]
 
     def rules_version(self, realm: str) -> str:
-        """Differs after any change of roles or ACLs in a realm, in its tenant, or in its namespaces."""
+        """Returns a digest that changes with the roles or ACLs of a realm, its tenant, or its namespaces."""
         names = {realm, tenant_of(realm), *self._names_in.get(realm, ())}
         return rules_version(
             (found.number, self.images[name]) for name in names if (found := self.find(name))
@@ -435,7 +437,7 @@ class Realms:
             raise RivvenError(f"{reason}; remove one first", ErrorCode.POLICY_VIOLATION)
 
     def count_topic(self, topic: Topic, step: int) -> None:
-        """The root's image takes a topic off before it changes and adds it after, so no quota walks all."""
+        """Adds a topic to its realm's counts, or subtracts it with `step` -1, so that quotas need no scan."""
         if not (realm := realm_of(topic.name)):
             return
         if topic.internal:
@@ -478,7 +480,8 @@ class Realms:
         return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
 
     def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
-        """Each command is for another realm, and together they have to fit. The reply is that of the last."""
+        """Decides commands for distinct realms, and checks quotas on their sum. The reply is the
+        last one's."""
         decided: list[RealmEvent] = []
         added, reply = Counter[tuple[str, str]](), None
         for command in commands:
@@ -506,7 +509,8 @@ class Realms:
         return tuple(decided), reply
 
     def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
-        """Take a deleted role from its members in the tenant's other realms, where it now means nothing."""
+        """Yields the events that revoke a deleted role in the tenant's other realms, where it
+        is undefined."""
         tenant = tenant_of(deleted_in)
         others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
         defining = {name for name in others if knows_role(self.images[name], role)}
@@ -559,7 +563,7 @@ class Realms:
     def _together(
         self, tenant: Tenant, trial: RealmImage, commands: Iterable[Any], now_ms: int
     ) -> list[RealmEvent]:
-        """The events of several commands. Each sees those before it in `trial`, which is thrown away.
+        """Returns the events of several commands. Each sees the earlier ones in the scratch image `trial`.
 
         No quota applies, because a tenant that has used up its users must still get an administrator.
         """
@@ -602,7 +606,7 @@ class Realms:
         quotas = changed_quotas({}, command.quotas, of_tenant=False)
         self.check_room(tenant, "namespaces", 1)
         self._check_namespaces()
-        # A tenant that took them all would keep the operator from creating another tenant.
+        # A tenant that took all namespaces would keep the operator from creating another tenant.
         if not room(self.held(tenant, "namespaces"), len(self.namespaces), NAMESPACES_MAX):
             raise RivvenError("the tenant has its share of all namespaces", ErrorCode.POLICY_VIOLATION)
         made = Namespace(command.name, self.last_number + 1, quotas, display_name=command.display_name)
@@ -720,7 +724,7 @@ def check_name(what: str, name: str) -> None:
 
 
 def check_level(nodes: Nodes) -> None:
-    """Raises UNSUPPORTED_VERSION while a node could meet a tenant that it does not understand."""
+    """Raises UNSUPPORTED_VERSION if the cluster level is too low for tenants."""
     if not nodes.by_id or nodes.level >= TENANTS_LEVEL:
         return
     older = [str(key) for key, node in nodes.by_id.items() if node.member and node.levels[1] < TENANTS_LEVEL]

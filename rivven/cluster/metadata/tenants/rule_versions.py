@@ -1,7 +1,7 @@
-"""The version of a realm's roles and ACLs, on which a delegate's change was checked. Pure.
+"""The version of a realm's roles and ACLs, against which a delegated change was authorised. Pure.
 
-The versions of families count the changes in one process. This one is a digest of the rules, so the node that
-checks and the node that decides agree on it.
+A family's `version` is a per-process counter. This version is a digest of the roles and ACLs, so the node
+that authorises and the controller agree on it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _digests: WeakKeyDictionary[Roles | Acls, tuple[int, bytes]] = WeakKeyDictionary
 
 
 def rules_version(images: Iterable[tuple[int, Image]]) -> str:
-    """`images` are those of the realms, each with its number."""
+    """Returns a digest of the roles and ACLs in `images`, which are pairs of realm number and image."""
     whole = sha256()
     for number, image in sorted(images, key=lambda pair: pair[0]):
         whole.update(b"%d:%s%s" % (number, _digest(image.of(Roles)), _digest(image.of(Acls))))

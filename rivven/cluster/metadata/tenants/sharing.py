@@ -1,4 +1,4 @@
-"""The topics that a namespace exports, and those that it imports. Each namespace has this family. Pure.
+"""The metadata family of the topics that a namespace exports and imports. Each namespace has one. Pure.
 
 An import gives a topic of another namespace a local name. It can be read only while its owner exports that
 very topic to that very namespace, which `export_behind` asks anew each time.
@@ -19,29 +19,29 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOr
 from rivven.protocol.namespaces import Translation, local, realm_of
 
 EXPORTS_MAX = 1_000
-"""The exports of one namespace. A topic counts once for each namespace that gets it."""
+"""The limit on one namespace's exports. A topic counts once for each namespace that gets it."""
 
 UNMASK_MAX = 64
-"""The rules that one export lifts."""
+"""The limit on the masks that one export lifts."""
 
 IMPORTS_MAX = 1_000
-"""The imports of one namespace."""
+"""The limit on one namespace's imports."""
 
 
 class TopicExport(Struct, frozen=True, omit_defaults=True):
-    """The owner's consent. It names the topic's id, so a new topic of the same name is not exported."""
+    """Event: a topic is exported to the namespace `to`. It goes by id, so a re-created topic is not."""
 
     topic_id: UUID
     to: str
     number: int
-    """The number of that namespace, or 0 if there was none. No answer to the owner may show it."""
+    """The realm number of `to`, or 0 if it did not exist. No response to the exporter may reveal it."""
     created_ms: int
     unmask: tuple[str, ...] = ()
-    """The owner's rules that do not mask the topic for that namespace."""
+    """The names of the owner's masks that are lifted for the importing namespace."""
 
 
 class TopicImport(Struct, frozen=True):
-    """The reader's consent. `source` is the topic's stored name."""
+    """Event: a namespace imports a topic as `alias`. `source` is the topic's stored name."""
 
     alias: str
     source: str
@@ -58,7 +58,7 @@ class ImportDropped(Struct, frozen=True):
 
 
 class ExportTopic(Struct, frozen=True):
-    """Answered with the `TopicExport`. `topic` is a stored name of the namespace that gets the command."""
+    """Command: export `topic`, a stored name in this namespace, to `to`. Reply: the `TopicExport`."""
 
     topic: str
     to: str
@@ -71,7 +71,7 @@ class WithdrawExport(Struct, frozen=True):
 
 
 class ImportTopic(Struct, frozen=True):
-    """Answered with the `TopicImport`. `realm` gets the command, and `owner` knows the topic as `topic`."""
+    """Command: `realm` imports the `topic` of the namespace `owner` as `alias`. Reply: the `TopicImport`."""
 
     realm: str
     owner: str
@@ -84,7 +84,7 @@ class WithdrawImport(Struct, frozen=True):
 
 
 class Sharing:
-    """Implements `metadata.family.Family`."""
+    """The metadata family of one namespace's exports and imports. Implements `metadata.family.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(TopicExport, "topic-export", "to"),
@@ -99,12 +99,13 @@ class Sharing:
     def __init__(self) -> None:
         self.version = 0
         self.exports: dict[tuple[UUID, str], TopicExport] = {}
-        """Those of deleted topics stay until the next export, and give nothing."""
+        """By topic id and importer. Exports of deleted topics grant nothing, and go at the next export."""
         self.imports: dict[str, TopicImport] = {}
         self._translation: Translation | None = None
 
     def translation(self, prefix: str) -> Translation:
-        """That of this namespace, whose prefix the caller knows. It is the same until an import changes."""
+        """Returns the name translation of this namespace, given its prefix. It is cached until imports
+        change."""
         if self._translation is None:
             self._translation = Translation(
                 prefix, {name: each.source for name, each in self.imports.items()}
@@ -150,7 +151,7 @@ class Sharing:
             raise InvalidRequest(problem or "the name is reserved for the broker")
         source = namespaces[command.owner].prefix + command.topic if command.owner in namespaces else ""
         if export_behind(image, command.realm, source) is None:
-            # One answer for every cause, because the caller may not learn what the neighbour has.
+            # One error for every cause, so that the caller cannot probe another namespace's topics.
             raise RivvenError("no such topic is exported to this namespace", ErrorCode.RESOURCE_NOT_FOUND)
         for other in self.imports.values():
             if other.source == source:
@@ -166,7 +167,7 @@ class Sharing:
         return (made,), made
 
     def has_alias(self, stored: str) -> bool:
-        """Whether an import is in the way of a new topic of this namespace."""
+        """Whether the name of a new topic in this namespace collides with an import's alias."""
         return collision_key(local(stored)) in map(collision_key, self.imports)
 
     def apply(self, event: Any, version: int) -> None:

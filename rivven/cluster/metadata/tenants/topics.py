@@ -1,7 +1,7 @@
-"""What the machine asks of topics and settings of groups that have a stored name. Pure.
+"""Checks a namespace's state and quotas when its topics or group configs change. Pure.
 
-It is decided with the change itself, so that nothing is created in a namespace that is being erased, and so
-that two requests cannot both take the last topic of a quota.
+The check is atomic with the change. So nothing is created in a namespace that is being erased, and two
+requests cannot both take the last topic of a quota.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant
 
 
 def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image: MetadataImage) -> None:
-    """Raises RivvenError for a decision that its namespace does not allow."""
+    """Raises RivvenError if a decided command violates its namespace's state, quotas or imports."""
     if isinstance(command, CreateTopic | CreatePartitions | RestoreTopic) and looks_stored(command.name):
         realm = _open_namespace(command.name, image)
         before = image.topics.get(command.name)
@@ -30,20 +30,20 @@ def check_stored_names(command: Any, events: tuple[Any, ...], reply: Any, image:
             image.realms.check_room(realm, "topics", 0 if before else 1)
             added = reply.partitions - (before.partitions if before else 0)
             image.realms.check_room(realm, "partitions", added)
-            if not isinstance(command, RestoreTopic):  # Kept partitions count there already.
+            if not isinstance(command, RestoreTopic):  # Soft-deleted partitions are already counted.
                 _check_share_of_partitions(tenant_of(realm), added, image)
-    # Before the first tenant, any text is a group id of the root.
+    # Before the first tenant, every group id belongs to the root, even one that looks prefixed.
     for event in events if image.realms.last_number else ():
         if isinstance(event, GroupConfigsChanged) and event.settings and prefix_of(event.group_id):
             _check_share_of_settings(_open_namespace(event.group_id, image), event.group_id, image)
 
 
 def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) -> None:
-    """Even without a quota, a tenant leaves room for the others."""
+    """Raises if a tenant would exceed its fair share of all partitions, which holds even without a quota."""
     nodes, topics = len(image.nodes.hosts), image.of(Topics)
     bound = min(CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX * (nodes or 1))
     if nodes and topics.partition_count:
-        # The nodes are full at this many partitions, if further ones have as many replicas as these.
+        # The partitions that the nodes can hold, at the current mean replication factor.
         fitting = (
             nodes * PARTITIONS_TOTAL_MAX * topics.partition_count // max(1, topics.replica_counts.total())
         )
@@ -55,7 +55,7 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
 
 def _check_share_of_settings(realm: str, group: str, image: MetadataImage) -> None:
     groups = image.of(GroupConfigs).by_group
-    # Only a pool that is nearly full can refuse, so the groups are rarely counted.
+    # Only a nearly reached limit can cause a refusal, so the tenant's groups are rarely counted.
     if group not in groups and not room(len(groups), len(groups), GROUPS_MAX):
         held = sum(name.startswith(f"@{tenant_of(realm)}/") for name in groups)
         if not room(held, len(groups), GROUPS_MAX):

@@ -33,10 +33,10 @@ _WITH_STORED_NAMES = (CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConf
 
 
 class RealmMetadata(MetadataService):
-    """Serves handlers and services that were written for the root. Raises RESOURCE_NOT_FOUND.
+    """One realm's view of `MetadataService`, for code written for the root. Raises RESOURCE_NOT_FOUND.
 
-    It stays bound to the realm as it was numbered when this was made. Once that is gone, the image is empty.
-    Commands about topics and settings of groups go to the root as they are, and all others into the realm.
+    It is bound to the realm's number, and its image is empty once that realm is deleted. Commands about
+    topics and group configs go to the root unchanged, and all others are wrapped in `InRealm`.
     """
 
     def __init__(self, metadata: MetadataService, realm: str) -> None:
@@ -65,9 +65,9 @@ class RealmMetadata(MetadataService):
         return cast(MetadataImage, self._empty)
 
     def on_commit(self, listener: Listener) -> None:
-        """The listener hears this realm's events unwrapped, and each change of its `Tenant` or `Namespace`.
+        """Subscribes to this realm's events, unwrapped, and to changes of its `Tenant` or `Namespace`.
 
-        The end of the realm is an `ImageReplaced`, and the last that the listener hears.
+        When the realm is deleted, the listener gets a final `ImageReplaced`.
         """
         if not self._listeners:
             if self.root.realm_views is None:
@@ -78,10 +78,10 @@ class RealmMetadata(MetadataService):
         self._listeners.append(listener)
 
     async def start(self) -> None:
-        """The root's service owns the journal."""
+        """Does nothing, because the root's service opens the journal."""
 
     async def close(self) -> None:
-        """The root's service owns the journal."""
+        """Does nothing, because the root's service closes the journal."""
 
     async def next_producer_id(self) -> int:
         return await self.root.next_producer_id()
@@ -94,7 +94,7 @@ class RealmMetadata(MetadataService):
 
 
 def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]) -> None:
-    """One listener serves all realms, so that a commit costs only the realms that it is about."""
+    """Dispatches a commit's events to realm listeners, so that a commit costs only the affected realms."""
     news: dict[str, list[Any]] = {}
     for event in events:
         if isinstance(event, RealmEvent):
