@@ -1,4 +1,4 @@
-"""Writes the files with which clients log in as a tenant's new administrator."""
+"""Writes the client files for a new login: a tenant's administrator, a bridge, or a user of the demo."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 
 from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
+from rivven_keys.gitignore import make_ignored_directory
 
 CLIENT_FILE = "client.properties"
 
@@ -32,8 +33,13 @@ def check_directory(directory: Path) -> None:
             raise click.UsageError(f"{directory / name} exists already.")
 
 
-def write_directory(directory: Path, operator: Profile, user: str, password: str) -> None:
-    """Raises CommandFailed."""
+def write_directory(
+    directory: Path, operator: Profile, user: str, password: str, replacing: str | None = None
+) -> None:
+    """Writes the login to `client.properties`, and overwrites no file. Raises CommandFailed.
+
+    With `replacing`, the login goes to the file of that name, and existing files are overwritten.
+    """
     settings = {name: operator.settings[name] for name in _SHARED if name in operator.settings}
     encrypted = operator.settings.get("security.protocol", "").lower().endswith("ssl")
     settings |= {
@@ -43,13 +49,15 @@ def write_directory(directory: Path, operator: Profile, user: str, password: str
         "sasl.password": password,
     }
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_ignored_directory(directory)
+        for name in ("ca.crt", replacing, ADMIN_FILE) if replacing else ():
+            (directory / name).unlink(missing_ok=True)
         if authority := operator.settings.get("ssl.ca.pem"):
             _write(directory / "ca.crt", authority)
             settings["ssl.ca.location"] = str(directory / "ca.crt")
         if "ssl.ca.location" in settings and os.path.exists(settings["ssl.ca.location"]):
             settings["ssl.ca.location"] = os.path.abspath(settings["ssl.ca.location"])
-        _write(directory / CLIENT_FILE, _lines(settings))
+        _write(directory / (replacing or CLIENT_FILE), _lines(settings))
         _write(directory / ADMIN_FILE, _lines({"admin.url": operator.admin_url}))
     except OSError as error:
         raise CommandFailed(

@@ -23,6 +23,7 @@ from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 from rivven_cli.tls_files import stamp
+from rivven_keys.gitignore import make_ignored_directory
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")
@@ -381,7 +382,7 @@ def _write_pair(
     from rivven.core.private_files import write_private
 
     try:
-        cert_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_ignored_directory(cert_path.parent)
         write_private(key_path, pki.key_pem(key, passphrase))
         write_private(cert_path, pki.certificate_pem(*certificates))
         cert_path.chmod(0o644)

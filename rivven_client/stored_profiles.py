@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven_client.profile import SECRETS, ProfileError, parse_profiles, read_text
+from rivven_keys.gitignore import make_ignored_directory
 
 _NAME = re.compile(r"\w[\w.@-]{0,99}")
 _PRIVATE = 0o600
@@ -211,7 +212,7 @@ def _replace(path: Path, text: str, mode: int) -> None:
     """The whole file at once."""
     path = path.resolve()  # the file, where the name is a link to it
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_ignored_directory(path.parent)
         with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", delete=False) as new:
             try:
                 new.write(text.encode())

@@ -27,6 +27,7 @@ from rivven.identity import dev_profile
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.peers.secret import new_secret
 from rivven.tls.dev_pki import ensure_dev_pki
+from rivven_keys.gitignore import make_ignored_directory
 
 _SECRET = "cluster-secret"  # noqa: S105 - the name of a file
 
@@ -59,6 +60,7 @@ def dev_cluster(directory: Path, size: int | None, port: int) -> Iterator[tuple[
 
 def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str]:
     shared = directory / dev_profile.DEV_DIRECTORY
+    make_ignored_directory(shared)
     make_private_directory(shared)
     authority = ensure_dev_pki(shared, SystemClock().now_ms()).ca_path
     if not (shared / _SECRET).exists():

@@ -37,12 +37,14 @@ from rivven.identity.dev_profile import (
 )
 from rivven.identity.users import Users
 from rivven.tls.dev_pki import ensure_dev_pki
+from rivven_keys.gitignore import make_ignored_directory
 
 
 def ensure_dev_certificates(config: Config, clock: Clock) -> None:
     """Make or renew the development certificates. Raises StartFailed."""
     directory = config.data_dir / DEV_DIRECTORY
     try:
+        make_ignored_directory(directory)
         make_private_directory(directory)
         ensure_dev_pki(directory, clock.now_ms())
     except (OSError, PrivateFileError) as error:

@@ -112,6 +112,7 @@ def test_everything_made_is_for_its_owner_only(stranger: Stranger) -> None:
         wanted = 0o700 if stat.S_ISDIR(status.st_mode) else 0o600
         assert stat.S_IMODE(status.st_mode) == wanted, path
     assert {path.name for path in (data / "dev").iterdir()} == {
+        ".gitignore",
         "ca.crt",
         "ca.key",
         "server.crt",

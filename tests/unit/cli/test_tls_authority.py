@@ -39,6 +39,7 @@ def test_an_authority_and_a_broker(authority: Path, capsys: pytest.CaptureFixtur
     facts = json.loads(capsys.readouterr().out)
     assert facts["certificate"] == "pki/broker-1.example.crt"
     assert {path.name: oct(mode(path)) for path in authority.iterdir()} == {
+        ".gitignore": "0o600",
         "ca.crt": "0o644",
         "ca.key": "0o600",
         "broker-1.example.crt": "0o644",
@@ -111,7 +112,11 @@ def test_an_authority_elsewhere(authority: Path, tmp_path: Path, capsys: pytest.
     assert "rivven tls init-ca" in capsys.readouterr().err
     typed = ["tls", "issue", "--cn", "127.0.0.1", "--ca", str(ca), "--ca-key", str(key)]
     assert run([*typed, "--out", str(tmp_path / "broker"), "--name", "server"]) == 0
-    assert {path.name for path in (tmp_path / "broker").iterdir()} == {"server.crt", "server.key"}
+    assert {path.name for path in (tmp_path / "broker").iterdir()} == {
+        ".gitignore",
+        "server.crt",
+        "server.key",
+    }
     key.chmod(0o644)
     assert run([*typed, "--name", "again"]) == Exit.CONFIG
     assert "open to other users" in capsys.readouterr().err
