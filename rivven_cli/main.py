@@ -16,6 +16,7 @@ from rivven_client.profile import ProfileError
 
 COMMANDS = {
     "server": CommandPlace("rivven_cli.server", "server", "Run a broker, or prepare one (server init)."),
+    "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
     "topic": CommandPlace("rivven_cli.topic", "topic", "Create, list, describe, alter and delete topics."),
     "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
     "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),

@@ -288,6 +288,7 @@ def test_every_documented_command_is_run_here() -> None:
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", (DOCS / "cluster.md").read_text(), re.DOTALL))
     run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.
+    run |= {"demo"}  # tests/dev/test_demo.py types it.
     run |= {"source forget"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
     run |= set(

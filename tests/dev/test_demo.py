@@ -1,0 +1,78 @@
+"""`rivven demo` against a development server, and the folders that hold credentials."""
+
+import json
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from rivven_cli.exits import Exit
+from rivven_cli.main import run
+from rivven_keys.gitignore import make_ignored_directory
+from tests.dev.stranger import Stranger
+
+
+def untracked(directory):
+    if shutil.which("git") is None:
+        pytest.skip("git is not installed")
+    listing = "git init -q && git ls-files --others --exclude-per-directory=.gitignore"
+    return subprocess.check_output(["sh", "-c", listing], cwd=directory, text=True).splitlines()
+
+
+@pytest.mark.slow
+def test_the_demo(dev, monkeypatch, capsys):
+    monkeypatch.chdir(dev.directory)
+    capsys.readouterr()
+
+    def rivven(line, code=Exit.OK):
+        assert run([*line.split(), "--command-config", str(dev.profile)]) == code
+        return "".join(capsys.readouterr())
+
+    rivven("topic create demo-clicks")
+    assert "topic demo-clicks" in rivven("demo", Exit.EXISTS)
+    assert "demo-" not in rivven("role list"), "a refusal changes nothing"
+    files = json.loads(rivven("demo --force -o json"))["logins"]
+    assert "demo-orders-value" in rivven("schema list")
+
+    stranger = Stranger(dev)
+    steps = stranger.types("rivven demo")
+    shown = stranger.types("\n".join(re.findall(r"^    (.+)$", steps, re.MULTILINE))).splitlines()
+    assert [json.loads(line) for line in shown[:4]] == [
+        {"id": 1, "card": "4111-1111-1111-1234"},
+        {"id": 1, "card": "****-****-****-1234"},
+        {"id": 1, "shop": "acme"},
+        {"id": 1, "shop": "zeta"},
+    ]
+    assert shown[-1].split() == ["demo-orders", "0", "50", "200", "150"], "committed, end and lag"
+
+    assert [(dev.directory / file).stat().st_mode & 0o777 for file in files.values()] == [0o600] * 4
+    assert not [name for name in untracked(dev.directory) if name.startswith("data/dev/")]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        "",
+        "security.protocol=SASL_SSL\nssl.ca.location=pki/ca.crt",
+        "security.protocol=SASL_PLAINTEXT\nssl.ca.location=dev/ca.crt",
+    ],
+)
+def test_another_broker_is_refused_before_connecting(settings, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    for folder in "pki", "dev":
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "ca.crt").touch()
+        (tmp_path / folder / "ca.key").touch()
+    (tmp_path / "other").write_text(f"bootstrap.servers=127.0.0.1:1\n{settings}\n")
+    monkeypatch.setattr("rivven_cli.demo.Admin", None)
+    assert run(["demo", "--command-config", "other"]) == Exit.REFUSED
+    assert "is not a development broker" in capsys.readouterr().err
+
+
+def test_git_ignores_only_a_folder_that_was_made_for_credentials(tmp_path):
+    (tmp_path / "own").mkdir()
+    for folder in "own", "tenants/acme":
+        make_ignored_directory(tmp_path / folder)
+        (tmp_path / folder / "client.properties").touch()
+    assert untracked(tmp_path) == ["own/client.properties"]
