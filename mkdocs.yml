@@ -1,7 +1,7 @@
 # The manual as a site: `make docs`. Every page under docs/ has its line in `nav`.
 site_name: Rivven
 site_description: A log broker in Python that speaks Apache Kafka's protocol
-site_dir: build/manual # Not site/, where docs/operate/kubernetes.md keeps secrets: a build empties this folder.
+site_dir: build/manual # Not site/, where docs/operate/kustomize.md keeps secrets: a build empties this folder.
 strict: true
 validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
 hooks: [tools/site_links.py]
@@ -63,7 +63,10 @@ nav:
   - Operate:
       - operate/operations.md
       - cluster.md
+      - operate/cluster-maintenance.md
+      - operate/cluster-recovery.md
       - operate/kubernetes.md
+      - operate/kustomize.md
       - operate/apply.md
       - operate/processes.md
       - operate/speed.md
@@ -77,6 +80,7 @@ nav:
       - operate/throttles.md
       - operate/monitoring.md
       - operate/console.md
+      - operate/console-messages.md
       - operate/troubleshooting.md
   - Secure:
       - secure/security.md
@@ -118,6 +122,12 @@ nav:
       - reference/registry.md
       - reference/metrics.md
       - limits.md
+      - reference/alerts.md
+      - reference/cluster.md
+      - reference/bridges.md
+      - reference/bucket.md
+      - reference/tenant-fairness.md
+      - reference/console.md
       - reference/clients.md
       - reference/interop.md
       - reference/authentication.md

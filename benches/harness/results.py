@@ -1,4 +1,4 @@
-"""Writes a run into `RESULTS.md`, `results.json`, the plot, and the pages that show its figures."""
+"""Writes a run into `RESULTS.md`, `results.json`, the plot, and the README's figures."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from benches.harness.plot import Ratio, plot
 from benches.harness.profiles import SHOWN
 from benches.harness.report import Report, number, table
 
-README, SPEED_PAGE = "README.md", "docs/operate/speed.md"
+README, RESULTS = "README.md", "benches/RESULTS.md"
+KEPT = "\n## Method\n"
+"""From this heading on, `RESULTS.md` is written by hand."""
 FIGURES = re.compile(
     r"(?<=<!-- `make bench` writes from here\. -->\n).*?(?=<!-- Up to here\. -->)", re.DOTALL
 )
@@ -55,15 +57,14 @@ def write(report: Report, root: Path) -> None:
         "sections": report.sections,
         "notes": report.notes,
     }
+    _, kept = (root / RESULTS).read_text().split(KEPT)
+    before, after = FIGURES.split((root / README).read_text())
     files = {
-        "benches/RESULTS.md": document(report),
+        README: "\n\n".join([before.rstrip("\n"), *_summary(report), after]),
+        RESULTS: f"{document(report)}\n{KEPT}{kept}",
         "benches/results.json": _json(everything),
         "benches/kafka.svg": plot(compared[0].names[KAFKA] if compared else "Kafka", drawn),
     }
-    page = [MACHINE.format_map(report.machine), *_summary(report), *_targets(report)]
-    for name, parts in {README: _summary(report), SPEED_PAGE: page}.items():
-        before, after = FIGURES.split((root / name).read_text())
-        files[name] = "\n\n".join([before.rstrip("\n"), *parts, after])
     for name, text in files.items():
         (root / name).write_text(text.rstrip("\n") + "\n")
 
@@ -83,12 +84,12 @@ def _json(everything: dict[str, object]) -> str:
 
 
 def document(report: Report) -> str:
-    """The text of `RESULTS.md`."""
+    """The generated part of `RESULTS.md`."""
     found = report.comparisons
     parts = [
         "# Measurements",
-        f"Written by `{report.command}`; do not edit. [Speed](../docs/operate/speed.md#method) has the"
-        " method, and [results.json](results.json) every turn.",
+        f"Written by `{report.command}` down to [Method](#method); edit only from there on."
+        " [results.json](results.json) has every turn.",
         MACHINE.format_map(report.machine),
         f"The clients are {report.machine['client']}, and that Kafka's own Java client.",
         "## What users run",

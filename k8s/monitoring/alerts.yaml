@@ -1,4 +1,4 @@
-# docs/operate/monitoring.md says what to do about each alert, and how to use this file without the Prometheus Operator.
+# docs/reference/alerts.md says what to do about each alert, and docs/operate/monitoring.md how to use this file without the Prometheus Operator.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:

@@ -1,4 +1,4 @@
-# A cluster of three nodes. docs/operate/kubernetes.md has the steps of its first start.
+# A cluster of three nodes. docs/operate/kustomize.md has the steps of its first start.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -174,7 +174,7 @@ class Storage:
         if self.is_member:
             raise StartFailed(
                 f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
-                "start it with its section `cluster`; docs/cluster.md says what to do if the others are lost",
+                "start it with its section `cluster`; for lost nodes, see docs/operate/cluster-recovery.md",
                 ExitCode.CLUSTER,
             )
         path = f"{directory.path}/{METADATA_JOURNAL}"

@@ -219,7 +219,7 @@ class WorkerPool:
         except OSError as error:
             _log.error(
                 "a worker process cannot start: %s. Compaction, look-ups by time and the checks of large "
-                "batches fail until one does (docs/operate/monitoring.md, RivvenWorkerCannotStart)",
+                "batches fail until one does (docs/reference/alerts.md, RivvenWorkerCannotStart)",
                 error,
             )
             self._start_failed()

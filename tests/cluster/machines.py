@@ -1,4 +1,4 @@
-"""The machines of docs/cluster.md as directories, on which a test types the page's lines.
+"""The machines of the cluster guides as directories, on which a test types the guides' lines.
 
 Hosts, ports and paths are replaced, and `systemctl` becomes signals. Machines share only their secrets.
 """
@@ -24,14 +24,20 @@ from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_port
 
-PAGE = Path(__file__).parents[2] / "docs/cluster.md"
+GUIDES = {
+    heading: page
+    for page in (Path(__file__).parents[2] / "docs").rglob("cluster*.md")
+    if page.parent.name != "reference"
+    for heading in re.findall("^## (.+)", page.read_text(), re.MULTILINE)
+}
+"""The guide that has each heading."""
 CONFIG = "/etc/rivven/rivven.yaml"
 SERVE = f"rivven server --config {CONFIG}"
 JOIN = f"rivven cluster join broker-1.example.com:9393 --config {CONFIG}"
 
 
 def section(heading):
-    return [text for _, text in blocks(PAGE, heading)]
+    return [text for _, text in blocks(GUIDES[heading], heading)]
 
 
 until = partial(waiting.until, seconds=90)

@@ -1,4 +1,4 @@
-"""The runbooks of docs/cluster.md, typed as the page has them."""
+"""The runbooks of docs/cluster.md and docs/operate/cluster-*.md, typed as the pages have them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.cluster.machines import CONFIG, JOIN, PAGE, SERVE, Site, section, until
+from tests.cluster.machines import CONFIG, GUIDES, JOIN, SERVE, Site, section, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -34,7 +34,7 @@ def site(tmp_path):
 
 def test_every_section_with_commands_is_typed():
     tests = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
-    for heading in set(re.findall("^## (.+)", PAGE.read_text(), re.MULTILINE)) - {"Watch it"}:
+    for heading in GUIDES:
         assert f'section("{heading}")' in tests or not section(heading)
 
 

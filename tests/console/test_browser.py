@@ -107,7 +107,8 @@ class Console(Browser):
         return secret
 
     def picture(self, name):
-        assert f"(../console/{name}.png)" in (ROOT / "docs/operate/console.md").read_text()
+        guides = "".join(page.read_text() for page in ROOT.glob("docs/operate/console*.md"))
+        assert f"(../console/{name}.png)" in guides
         if SCREENSHOTS:
             self.run("document.getElementById('toasts').replaceChildren()")
             small = subprocess.check_output(

@@ -1,4 +1,4 @@
-"""Follows docs/operate/kubernetes.md. It stands in for `kubectl`, the StatefulSet and cert-manager."""
+"""Follows docs/operate/kustomize.md. It stands in for `kubectl`, the StatefulSet and cert-manager."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.shipped.command import RIVVEN, execute
 OPERATE = ROOT / "docs/operate"
 
 
-def section(heading, page="kubernetes.md"):
+def section(heading, page="kustomize.md"):
     return [text for _, text in blocks(OPERATE / page, heading)]
 
 

@@ -10,7 +10,6 @@ import yaml
 
 from tests.architecture.source import ROOT
 from tests.deployment.programs import program, run
-from tests.deployment.sites import OPERATE
 
 SPEC = yaml.safe_load((ROOT / "k8s/monitoring/alerts.yaml").read_text())["spec"]
 RULES = {rule["alert"]: rule for rule in SPEC["groups"][0]["rules"]}
@@ -90,7 +89,7 @@ def test_each_cause_fires_its_alert_and_no_other(tmp_path):
 
 
 def test_the_manual_explains_every_alert():
-    page = (OPERATE / "monitoring.md").read_text()
+    page = (ROOT / "docs/reference/alerts.md").read_text()
     rows = re.findall(r"^\| `(Rivven\w+)` \| (\w+) \| (.+?) \| .+ \|$", page, re.MULTILINE)
     assert rows == [
         (name, rule["labels"]["severity"], rule["annotations"]["summary"]) for name, rule in RULES.items()

@@ -1,4 +1,4 @@
-"""The chart's part of docs/operate/kubernetes.md, on the rendered pods and jobs, while a client writes."""
+"""docs/operate/kubernetes.md, on the rendered pods and jobs, while a client writes."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ from tests.shipped.earlier import SECOND_RELEASE, export
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.no_fork, pytest.mark.timeout(900)]
 
-VALUES, INSTALL, CREDENTIALS = section("Install with Helm")
-EXTERNAL, UPGRADE, FROM_OUTSIDE = section("Clients outside Kubernetes")
-GROW, SHRINK = section("Grow and shrink")
+PAGE = "kubernetes.md"
+VALUES, INSTALL, CREDENTIALS = section("Install with Helm", PAGE)
+EXTERNAL, UPGRADE, FROM_OUTSIDE = section("Clients outside Kubernetes", PAGE)
+GROW, SHRINK = section("Grow and shrink", PAGE)
 TOPICS = "apply: {resources: {topics: [{name: ledger, partitions: 6}]}}"
 
 WRITER = """
@@ -222,7 +223,7 @@ def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(releas
             "{layout: cluster, keys: {enabled: false}, tls: {existingSecret: rivven-tls}}",
             "{users: {existingSecret: rivven-users}, admin: {existingSecret: rivven-admin}}",
         )
-        to_cluster = section("A standalone release")[-1]
+        to_cluster = section("A standalone release", PAGE)[-1]
         release.types(to_cluster.replace("values.yaml", "values.yaml --set drain.enabled=false"))
         release.types(GROW.replace("=5", "=3"))
         status(release, 3)
@@ -243,14 +244,14 @@ def test_the_keys_of_a_standalone_release_move_to_a_volume_of_their_own(release)
             "keys": {"enabled": keys},
             "config": {"storage": {"encryption": {"enabled": True} | encryption}},
         }
-        release.write_values(json.dumps(values), *section("Topics and users as values"))
+        release.write_values(json.dumps(values), *section("Topics and users as values", PAGE))
         release.types(UPGRADE)
 
     upgrade(keys=False)
     release.types(CREDENTIALS + "kubectl exec rivven-0 -- rivven produce orders sealed")
     release.types("kubectl delete statefulset rivven --cascade=orphan")
     upgrade(keys=True, key_directory="/var/lib/rivven/data-keys")
-    release.types(section("A standalone release")[0])
+    release.types(section("A standalone release", PAGE)[0])
     upgrade(keys=True)
     shutil.rmtree(release.directory / "data-rivven-0/data-keys")
     assert read(release, "orders", INSIDE) == ["sealed"]

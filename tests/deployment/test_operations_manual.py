@@ -1,4 +1,4 @@
-"""docs/operate/kubernetes.md, followed on the pods of the three-node overlay. The tests share one cluster."""
+"""docs/operate/kustomize.md, followed on the pods of the three-node overlay. The tests share one cluster."""
 
 from __future__ import annotations
 

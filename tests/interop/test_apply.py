@@ -45,7 +45,7 @@ def admin(broker):
 
 def run(broker, content, *words, code=0, account=None, password=PASSWORD):
     text = content if isinstance(content, str) else json.dumps(content)
-    environment = {**os.environ, "BILLING_PASSWORD": password}
+    environment = {**os.environ, "TREASURER_PASSWORD": password}
     done = rivven_as(broker, account, "apply", "-f", "-", *words, input=text, env=environment)
     assert done.returncode == code, done.stdout + done.stderr
     assert password not in done.stdout + done.stderr
@@ -78,16 +78,16 @@ def one_of_each(name):
 
 def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
     shown = run(broker, SHOP, "--name", "shop", "--dry-run")
-    assert "+ topic orders\n    partitions: 3\n    config.retention.ms: 604800000\n" in shown
-    assert "orders" not in topics(admin)
+    assert "+ topic chargebacks\n    partitions: 3\n    config.retention.ms: 604800000\n" in shown
+    assert "chargebacks" not in topics(admin)
     assert "7 created" in run(broker, SHOP, "--name", "shop")
     trail.wait_for(
-        broker, lambda event: "user:billing" in json.dumps(event) and "user_change" in event.values()
+        broker, lambda event: "user:treasurer" in json.dumps(event) and "user_change" in event.values()
     )
     with Client(broker.connection()) as client:
-        client.produced("orders", b'{"card":"4111"}')
-    billing = Account("billing", PASSWORD)
-    read = rivven_as(broker, billing, "consume", "orders", "--from-beginning", "--exit-at-end")
+        client.produced("chargebacks", b'{"card":"4111"}')
+    treasurer = Account("treasurer", PASSWORD)
+    read = rivven_as(broker, treasurer, "consume", "chargebacks", "--from-beginning", "--exit-at-end")
     assert read.stdout == '{"card":"****"}\n'
 
     index = api_of(broker).get("/v1/metadata")["metadata"]["index"]
@@ -96,9 +96,12 @@ def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
 
     changed = SHOP.replace("partitions: 3, config: {retention.ms: 7d}", "partitions: 4, config: {}")
     shown = run(broker, changed.replace("[card]", "[card, cvc]"), password="Another-pass 72!")
-    assert "~ topic orders\n    partitions: 3 -> 4\n    config.retention.ms: 604800000 -> (unset)\n" in shown
-    assert "retention.ms" not in admin.topic("orders").settings
-    assert api_of(broker, Account("billing", "Another-pass 72!")).get("/v1/whoami")["groups"] == ["finance"]
+    assert (
+        "~ topic chargebacks\n    partitions: 3 -> 4\n    config.retention.ms: 604800000 -> (unset)\n"
+        in shown
+    )
+    assert "retention.ms" not in admin.topic("chargebacks").settings
+    assert api_of(broker, Account("treasurer", "Another-pass 72!")).get("/v1/whoami")["groups"] == ["finance"]
     assert "never have fewer" in run(broker, SHOP, code=16)
 
     for weaker, kind in (("[card]", "[cvc]"), "masks"), (("[finance]", "[]"), "denials"):
@@ -106,11 +109,11 @@ def test_the_file_of_the_manual_is_applied_once_and_changed(broker, admin):
     refusal = run(broker, "topics: []", "--name", "shop", "--prune", code=16)
     assert "--allow-delete denials --allow-delete masks --allow-delete topics" in refusal
     with Client(broker.connection()) as client:
-        assert protect(client, "orders", "always") == 0
+        assert protect(client, "chargebacks", "always") == 0
         assert "deletion.protection" in run(broker, "topics: []", "--name", "shop", *EVERYTHING, code=16)
-        assert protect(client, "orders", "none") == 0
+        assert protect(client, "chargebacks", "none") == 0
     assert "7 deleted" in run(broker, "topics: []", "--name", "shop", *EVERYTHING)
-    assert "orders" not in topics(admin)
+    assert "chargebacks" not in topics(admin)
 
 
 @pytest.mark.nightly_variants
@@ -250,17 +253,17 @@ def test_a_tenants_administrator_applies_inside_the_tenant(broker, admin):
         broker, "tenants: [{name: inside, display_name: x}]", code=16, **as_alice
     )
     assert "last administrator" in run(broker, "users: [{name: alice, enabled: false}]", code=16, **as_alice)
-    tenant.api().delete("/v1/users/billing")
-    tenant.api().post("/v1/users", {"name": "billing"})
+    tenant.api().delete("/v1/users/treasurer")
+    tenant.api().post("/v1/users", {"name": "treasurer"})
     assert "8 deleted" in run(broker, "topics: []", "--name", "shop", *EVERYTHING, **as_alice)
-    assert tenant.api().get("/v1/users/billing")["enabled"]
+    assert tenant.api().get("/v1/users/treasurer")["enabled"]
 
 
 @pytest.mark.nightly
 def test_an_administrator_can_hand_over_but_not_leave_alone(broker):
     tenant = make_tenant(broker, "handed")
     successor = {
-        "users": [{"name": "bob", "password_env": "BILLING_PASSWORD"}, {"name": "alice", "enabled": False}],
+        "users": [{"name": "bob", "password_env": "TREASURER_PASSWORD"}, {"name": "alice", "enabled": False}],
         "roles": [{"name": "admin", "members": ["user:bob"]}],
     }
     run(broker, successor, "--name", "admins", account=tenant.account(None))
@@ -274,7 +277,7 @@ def test_an_administrator_can_hand_over_but_not_leave_alone(broker):
 def test_the_last_administrator_cannot_join_a_role_that_is_denied_the_cluster(tmp_path):
     denial = {"principal": "role:frozen", "resource": "cluster", "actions": ["ALTER"], "permission": "deny"}
     content = {
-        "users": [{"name": "bob", "password_env": "BILLING_PASSWORD"}, {"name": "admin", "enabled": False}],
+        "users": [{"name": "bob", "password_env": "TREASURER_PASSWORD"}, {"name": "admin", "enabled": False}],
         "roles": [{"name": "admin", "members": ["user:bob"]}, {"name": "frozen", "permissions": []}],
         "acls": [denial],
     }

@@ -22,7 +22,7 @@ from benches.harness.plot import Ratio, plot
 from benches.harness.report import Report
 from tests.architecture.test_wording import avoided, long_sentences
 
-PAGES = (results.README, results.SPEED_PAGE)
+PAGES = (results.README, results.RESULTS)
 
 
 def test_a_verdict_needs_nine_of_ten_pairs() -> None:
@@ -46,27 +46,28 @@ def test_less_time_and_more_speed_are_better() -> None:
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     (tmp_path / "benches").mkdir()
-    (tmp_path / results.SPEED_PAGE).parent.mkdir(parents=True)
     for page in PAGES:
         shutil.copy(ROOT / page, tmp_path / page)
     return tmp_path
 
 
 def written(report: Report, root: Path) -> str:
+    """The generated part of the results. The handwritten part must stay as it is."""
     results.write(report, root)
-    return (root / "benches/RESULTS.md").read_text()
+    generated, kept = (root / results.RESULTS).read_text().split(results.KEPT)
+    assert kept == (ROOT / results.RESULTS).read_text().split(results.KEPT)[1]
+    return generated
 
 
 def assert_pages_show_the_results(root: Path) -> None:
     measured = set((root / "benches/RESULTS.md").read_text().splitlines())
-    for page in PAGES:
-        [figures] = results.FIGURES.findall((root / page).read_text())
-        assert figures.strip() and set(figures.splitlines()) <= measured, page
+    [figures] = results.FIGURES.findall((root / results.README).read_text())
+    assert figures.strip() and set(figures.splitlines()) <= measured
 
 
 def test_the_pages_show_only_what_was_measured() -> None:
     assert_pages_show_the_results(ROOT)
-    assert all(f"`{name}`" in (ROOT / results.SPEED_PAGE).read_text() for name in NAMES)
+    assert all(f"`{name}`" in (ROOT / "docs/operate/speed.md").read_text() for name in NAMES)
 
 
 def test_a_run_writes_the_headline_and_its_verdicts_into_the_pages(root: Path) -> None:
@@ -85,7 +86,7 @@ def test_a_run_writes_the_headline_and_its_verdicts_into_the_pages(root: Path) -
     report.add("start", "Rivven", "idle memory", 81, "MB", "<= 80")
     text = written(report, root)
     assert_pages_show_the_results(root)
-    readme, page = ((root / name).read_text() for name in PAGES)
+    readme, page = (root / results.README).read_text(), text
     assert "| three replicas, encrypted |" + " 2.00; 0.50 |" * 4 in readme
     assert "`rustls`" in readme and "0.25 to 0.25 times" in readme and "## Limits" in readme
     assert "| produce, librdkafka, one node: speed | Kafka 4 | 2.00 | >= 1.7 |" in page

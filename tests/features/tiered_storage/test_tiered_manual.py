@@ -49,20 +49,20 @@ def test_a_topic_is_tiered_described_and_made_local_again(broker, seaweed, remot
     _, (_, turn_on) = blocks(PAGE, "Turn it on")
     (_, stop_uploads), (_, turn_off) = blocks(PAGE, "Turn it off")
     with Client(broker.connection()) as client:
-        folder = f"{remote['prefix']}{client.topic_id(client.create_topic('orders'))}/"
+        folder = f"{remote['prefix']}{client.topic_id(client.create_topic('readings'))}/"
         two_hours_ago = now_ms() - 7_200_000
-        assert client.produce("orders", batch(b"old", timestamps=[two_hours_ago])).error_code == 0
+        assert client.produce("readings", batch(b"old", timestamps=[two_hours_ago])).error_code == 0
         types(broker, turn_on)
-        broker.until(lambda: client.list_offset("orders", EARLIEST_LOCAL).offset == 1)
+        broker.until(lambda: client.list_offset("readings", EARLIEST_LOCAL).offset == 1)
         assert re.search(r"(?is)earliest\W+local\W+latest.*\b0\W+1\W+1\W*$", types(broker, turn_on))
-        [shown] = json.loads(types(broker, "rivven topic describe orders -o json"))["partitions"]
+        [shown] = json.loads(types(broker, "rivven topic describe readings -o json"))["partitions"]
         assert (shown["earliest"], shown["local"], shown["latest"]) == (0, 1, 1)
-        [row] = Visitor(web_of(broker)).get("/partitions", topic="orders")["items"]
+        [row] = Visitor(web_of(broker)).get("/partitions", topic="readings")["items"]
         assert (row["start"], row["local"], row["end"]) == (0, 1, 1)
         types(broker, stop_uploads)
-        assert client.list_offset("orders", EARLIEST).offset == 0
+        assert client.list_offset("readings", EARLIEST).offset == 0
         types(broker, turn_off)
-        broker.until(lambda: client.list_offset("orders", EARLIEST).offset == 1)
+        broker.until(lambda: client.list_offset("readings", EARLIEST).offset == 1)
     broker.until(lambda: not seaweed.keys(folder))
 
 
